@@ -10,8 +10,7 @@
 // A scope is a list of patterns, each of which also covers everything below a
 // directory that it matches. Each pattern has a [Usage], which tells Install
 // which service to validate and reload, and whether Postfix needs an index
-// rebuilt. An exported File carries its owner and mode, and those of its parent
-// directories. Owners are sent by name, since numeric IDs differ between hosts.
+// rebuilt.
 //
 // This package only works on the local host. Package drift compares inventories
 // and transfers files between the servers. See DESIGN.md for the security rules

@@ -14,8 +14,7 @@ import (
 // identifies the version that the admin agreed to copy, and Export fails if the
 // file has changed since.
 //
-// The file must be Custom (created or edited by the site) or PackageDefault
-// (unchanged since its package installed it). That rules out certificates,
+// The file must be Custom or PackageDefault. That rules out certificates,
 // symlinks and paths outside the scope.
 func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) {
 	if state := in.Entry(name).State; state != Custom && state != PackageDefault {

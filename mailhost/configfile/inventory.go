@@ -16,9 +16,9 @@ import (
 	"mailraft/internal/system"
 )
 
-// Inventory describes the files in a server's [Scope], the set of paths that
-// should be identical on both servers. Its digests would allow offline password
-// guessing, so it must not be sent anywhere but to the other server.
+// Inventory describes the files in a server's [Scope]. Its digests would allow
+// offline password guessing, so it must not be sent anywhere but to the other
+// server.
 type Inventory struct {
 	Scope
 	Entries map[string]Entry // by absolute path
@@ -76,7 +76,7 @@ func Scan(ctx context.Context) (Inventory, error) {
 	defaults := readPackageDefaults()
 
 	visit := func(name string, entry fs.DirEntry, err error) error {
-		// Undo system.Path, which tests use to redirect paths to a fake root.
+		// Undo system.Path.
 		name = strings.TrimPrefix(name, system.Root)
 		if _, isDone := in.Entries[name]; isDone || scope.Excludes(name) {
 			return nil

@@ -201,13 +201,11 @@ func readScope(ctx context.Context) (Scope, error) {
 func (s *Scope) add(pattern string, usage Usage) {
 	pattern = path.Clean(pattern)
 	old, isKnown := s.Included[pattern]
-	// If several services read the file, leave Service empty. Install then
-	// reloads every installed service that might need it.
+	// If several services read the file, leave Service empty.
 	if isKnown && old.Service != usage.Service {
 		usage.Service = ""
 	}
-	// mapIndexSuffixes lists the table types with a compiled index, such as
-	// "hash". Don't let another type, such as "texthash", replace one of them,
+	// Don't let an unindexed type, such as "texthash", replace an indexed one,
 	// or we'd stop rebuilding the index when the file is installed.
 	if _, isIndexed := mapIndexSuffixes[usage.MapType]; !isIndexed && old.MapType != "" {
 		usage.MapType = old.MapType

@@ -24,10 +24,10 @@ import (
 //
 // To the other hosts, a reboot would look like a crash, leaving users waiting
 // for a failover and missing their latest changes. Instead, the server
-// announces its shutdown and requests a handover, which is a switchover (a
-// planned move of the users) to the other server. Once it has booted, it
-// requests a failback, which is a switchover in the opposite direction. The
-// cluster members decide whether to grant each request.
+// announces its shutdown and requests a handover, which is a switchover to the
+// other server. Once it has booted, it requests a failback, which is a
+// switchover in the opposite direction. The cluster members decide whether to
+// grant each request.
 
 // A handover is canceled after handoverTimeout, unless it has made progress in
 // the last stallTimeout.
@@ -186,8 +186,6 @@ func (o Options) runFailback(ctx context.Context) {
 // host. op is ops.Shutdown, ops.Handover, ops.Boot or ops.Failback.
 func (o Options) requestHostOp(ctx context.Context, op ops.Op, reason string) (change api.Change, err error) {
 	// The API identifies a mailbox server by the host in its copy's URL.
-	// queryPlace finds our database and its servers, and fails unless this host
-	// has a copy.
 	place, _, err := o.queryPlace(ctx)
 	if err != nil {
 		return change, err

@@ -19,9 +19,7 @@ import (
 )
 
 // This file integrates the Postfix queue mirror (package queuemirror) with the
-// host's boot sequence and with the cluster. Each server keeps a copy of the
-// other's Postfix queue, and takes over (delivers) those messages if the other
-// server stays down.
+// host's boot sequence and with the cluster.
 
 const (
 	// reconcileTimeout limits how long we delay Postfix at boot while waiting
@@ -86,10 +84,10 @@ func awaitRoute(ctx context.Context, addr string) error {
 }
 
 // queryMemberState asks the local member whether the cluster can reach the
-// member (cluster node) at IP address addr. The mirror uses this to decide
-// whether the other server is dead. A member only counts as down if a majority
-// of the voters responded and none is connected to it (ReachUnheard). If too
-// few responded to tell, its state is unknown.
+// member at IP address addr. The mirror uses this to decide whether the other
+// server is dead. A member only counts as down if a majority of the voters
+// responded and none is connected to it (ReachUnheard). If too few responded to
+// tell, its state is unknown.
 //
 // syncedAt is when our copy of that server's queue was last current. A member
 // that joined after that is a replacement with a new disk, so it tells us
@@ -122,10 +120,9 @@ func (o Options) queryMemberState(ctx context.Context, addr string, syncedAt tim
 // addMirrorStatus adds the queue mirror's counts and findings to a watchdog report.
 func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
 	// Prefer the mirror's count of queued messages. The watchdog's is only
-	// updated once a minute, so it could be inconsistent with Uncopied, the
-	// number that the other server has no copy of. The mirror has no counts if
-	// it's turned off here, has just started or can't read the queue. In that
-	// case, assume that nothing has been copied.
+	// updated once a minute, so it could be inconsistent with Uncopied. The
+	// mirror has no counts if it's turned off here, has just started or can't
+	// read the queue. In that case, assume that nothing has been copied.
 	r.IsMirrorOff, r.Uncopied = s.IsOff, r.Queued
 	if s.HasCounts {
 		r.Queued, r.Uncopied = s.Queued, s.Unmirrored
@@ -134,9 +131,8 @@ func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
 	if s.Problem != nil {
 		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolUncopied, Detail: s.Problem.Error()})
 	}
-	// Stranded messages are our copies of mail whose original server or queue
-	// appears to be lost. Losing the same queue repeatedly suggests that the
-	// other server was cloned.
+	// Losing the same queue repeatedly suggests that the other server was
+	// cloned.
 	if s.Stranded > 0 {
 		kind := api.FindingSpoolStranded
 		if s.SuspectsClone {

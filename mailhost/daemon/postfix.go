@@ -65,10 +65,9 @@ func retryPostfixAfterOutages(ctx context.Context, log hclog.Logger, saved hostc
 			continue
 		}
 
-		// RetryMailboxMail looks for recipients that are in users, or whose
-		// deferral reason names the peer, which is the last host that Postfix
-		// tries. The second test still works if we can't list the users. One
-		// listing per window is enough.
+		// RetryMailboxMail also matches deferral reasons that name the peer,
+		// which is the last host that Postfix tries, so it still works if we
+		// can't list the users. One listing per window is enough.
 		if users == nil {
 			listing, cancel := context.WithTimeout(ctx, listingTimeout)
 			users, _ = doveadm.Server{}.ListUsers(listing) // the watchdog reports this error

@@ -1,16 +1,14 @@
 // Package daemon implements mailraft-host, the service that runs on both
 // mailbox servers in a pair. It serves the SSH link between them and supervises
 // mailbox replication. Once "mailraft host connect" has been run, it also runs
-// the watchdog (this server's health checks) and the queue mirror (which copies
-// Postfix's queue to the other server), shares fail2ban bans, and asks for its
+// the watchdog and the queue mirror, shares fail2ban bans, and asks for its
 // users back after a reboot.
 //
 // Start reading at [Serve]. [ReconcileQueue] and [HandOver] are run separately,
 // at boot and at shutdown. DESIGN.md explains how outages are kept short.
 //
-// The daemon talks to the cluster through the local member, the mailraft node
-// on the same host. To the cluster, the pair's mailboxes are a "database", and
-// each server holds one "copy" of it.
+// The daemon talks to the cluster through the local member. To the cluster, the
+// pair's mailboxes are a "database", and each server holds one "copy" of it.
 //
 // The daemon must be able to start while the local member or Dovecot is down,
 // because its watchdog reloads the firewall rules if they go missing. It never
@@ -107,8 +105,6 @@ func Serve(ctx context.Context, o Options) error {
 // when ctx is done, but nothing waits for them. It returns the watchdog, which
 // the caller must run.
 func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
-	// The drift server compares the two servers' configurations. ReadLink gives
-	// it the port and secret for reaching the other server.
 	driftServer := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
 	driftServer.Register(ctx, methods)
 
@@ -121,7 +117,6 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // can only fail if the type has no RPC methods
 	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
-	// runFailback asks for this server's users back after a reboot.
 	go o.runFailback(ctx)
 	go retryPostfixAfterOutages(ctx, o.Logger, hostConfig)
 
@@ -131,9 +126,7 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 	}
 
 	return &watchdog.Watchdog{
-		Interval: o.CheckInterval,
-		// These are the values of main.cf's parameters from before "host
-		// connect" changed them to route mail through the cluster.
+		Interval:         o.CheckInterval,
 		PostfixOriginals: hostConfig.PostfixOriginals,
 		Logger:           o.Logger,
 		StateDir:         hostconfig.StateDir,
@@ -205,9 +198,7 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 		return watchdog.Site{}, err
 	}
 
-	// db.Switchover is the deadline of a switchover in progress, or zero.
-	// db.Since is when the active server last changed, by the cluster's clock,
-	// which may be ahead of ours.
+	// db.Since is by the cluster's clock, which may be ahead of ours.
 	db, own := place.Database, place.Servers.Self()
 	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
 	switching := db.Switchover != 0 || db.PausedUntil != 0 || time.Since(db.Since.Std()).Abs() < settleTime
@@ -217,9 +208,6 @@ func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
 		}
 	}
 
-	// status.Servers has each watchdog's latest report. A server is Silent if
-	// it has stopped reporting, and UsersFailed means that its Dovecot failed
-	// for every user that the watchdog tested.
 	for _, s := range status.Servers {
 		if s.Database == db.Name && s.Active {
 			hasDovecotFault := s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)

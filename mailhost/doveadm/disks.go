@@ -56,7 +56,7 @@ func (d Disks) ListUnmounted() []string {
 // and anything inside it are omitted, because the user could mount and unmount
 // filesystems there.
 func (l Location) listParents() (parents []string) {
-	// l.Mail and l.Index belong to INBOX. MailboxRoot gives the mailbox's root.
+	// l.Mail and l.Index belong to INBOX.
 	for _, root := range []string{l.Home, userfiles.MailboxRoot(l.Mail), userfiles.MailboxRoot(l.Index)} {
 		for dir := filepath.Dir(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 			if !IsInside(dir, l.Home) && !slices.Contains(parents, dir) {

@@ -11,14 +11,11 @@
 //     interrupted, may be repeated, and writes its errors to Dovecot's log. If
 //     we can't connect, we fall back to the program.
 //
-// Either way, a command that logs an error has failed, even if its exit code is 0.
-// The exception is [Command.SkipsNonFolders], for a deleted parent folder that
-// is still listed but can't be opened.
+// Either way, a command that logs an error has failed, even if its exit code is
+// 0. The exception is [Command.SkipsNonFolders].
 //
 // A [Surveyor] cheaply detects changed mailboxes and missing disks without
-// involving Dovecot. Given a mailbox's [Location], which is its home directory
-// and INBOX's message and index directories, it computes a [Fingerprint] from
-// the metadata of a few files. It also records the mount points that hold mail
-// in [DisksFile], so that the watchdog (package watchdog, which monitors this
-// host) can report one that goes missing.
+// involving Dovecot. Given a mailbox's [Location], it computes a [Fingerprint]
+// from the metadata of a few files. It also records the mount points that hold
+// mail in [DisksFile], so that the watchdog can report one that goes missing.
 package doveadm

@@ -33,8 +33,6 @@ func (s Server) findText(ctx context.Context, c Command) *Outcome {
 // Dovecot's doveadm server, and otherwise fromProgram. The Outcome's Output is
 // the searcher's number.
 func (s Server) search(ctx context.Context, c Command, fromServer, fromProgram string) *Outcome {
-	// Use the doveadm server if s came from PreferConnections. tryExecute
-	// returns nil if it can't connect.
 	if s.pool != nil && s.pool.isPreferred {
 		values := &searcher{wanted: []byte(fromServer)}
 		c.outputWriter = values

@@ -20,10 +20,10 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file lets the watchdog, which monitors each mailbox server, detect when
-// Dovecot has lost our settings, for example because a third-party installer
-// rewrote its configuration or an admin overrode them. It also plans the
-// changes for a mailraft upgrade. Nothing here modifies the configuration.
+// This file lets the watchdog detect when Dovecot has lost our settings, for
+// example because a third-party installer rewrote its configuration or an admin
+// overrode them. It also plans the changes for a mailraft upgrade. Nothing here
+// modifies the configuration.
 
 // CheckSetup returns an error if Dovecot is missing any settings that "mailraft
 // host connect" would apply now, or if that command has never been run. It
@@ -43,10 +43,8 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
-	// ListUserPorts reads the site's IMAP, POP3 and ManageSieve ports, ignoring
-	// our files. s.Moved is the same list as saved by "host connect", or empty
-	// before that. If the site has changed the ports since, the firewall rules
-	// are out of date.
+	// If the site has changed the ports since "host connect" saved them, the
+	// firewall rules are out of date.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the mail client ports have changed")
 	}
@@ -74,7 +72,6 @@ func (s *Setup) checkIncluded() error {
 	if !includePattern.Match(text) {
 		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
 	}
-	// isFirstRun means that NewSetup found no saved options.
 	if s.isFirstRun {
 		return fmt.Errorf("%s is missing", filepath.Join(s.Dir, optionsFile))
 	}

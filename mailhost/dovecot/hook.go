@@ -14,10 +14,9 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// This file installs the hook and writes the settings file that it reads. Among
-// other things, the hook turns logins away during a switchover and prevents
-// IMAP UIDs from being reused after a failover. The methods here only fill in
-// fields, from which Setup.Plan later produces the files.
+// This file installs the hook and writes the settings file that it reads. The
+// methods here only fill in fields, from which Setup.Plan later produces the
+// files.
 //
 // Nobody can log in if the hook is missing or doesn't match its settings file.
 // Dovecot therefore runs a copy that we keep next to our configuration, rather
@@ -46,12 +45,8 @@ func (a *configAdditions) addHook(ctx context.Context) error {
 
 	s := &a.hookSettings
 	s.BaseDir, err = a.Server().ReadSetting(ctx, "base_dir")
-	// The hook normally runs as root. Otherwise it runs either as one fixed
-	// account (ScriptUser) or as the owner of each mailbox (RunsAsMailUser).
-	//
-	// If the site's own post-login scripts drop root privileges, they run the
-	// hook a second time, as SiteScriptOwner (USER:GROUP). We record those
-	// accounts so that package selftest can check that they're able to run it.
+	// Record which non-root accounts run the hook, so that package selftest can
+	// check that they're able to.
 	for _, l := range a.Logins {
 		s.IsLoginUnprivileged = s.IsLoginUnprivileged || l.ScriptUser != "" || l.RunsAsMailUser
 		s.LoginUser = cmp.Or(s.LoginUser, l.ScriptUser)

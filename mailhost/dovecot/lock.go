@@ -97,9 +97,8 @@ type lockedNamespace struct {
 // returns an error for a pair, because replication depends on the lock. For a
 // single server, it skips both steps, sets a.LockMissing and warns the admin.
 func (a *configAdditions) addLock(ctx context.Context) error {
-	// a.ExpungeConfigs has an entry for each protocol that can
-	// delete mail, saying where that mail goes. Expunged needs no lock if they
-	// all use another folder.
+	// Expunged needs no lock if every protocol moves deleted mail to another
+	// folder.
 	usesExpunged := slices.ContainsFunc(a.ExpungeConfigs, func(r expungeConfig) bool { return r.Folder == a.Expunged })
 	if !usesExpunged {
 		return nil
@@ -154,8 +153,8 @@ func (a *configAdditions) checkACLSettings() error {
 		}
 
 		// acl_ignore_namespace turns off ACLs for the namespace with a given
-		// prefix, which may end in "*". That must not match a.Prefix, the
-		// prefix of the INBOX namespace, which contains Expunged.
+		// prefix, which may end in "*". That must not match the INBOX
+		// namespace, which contains Expunged.
 		matchesPrefix := s.value != "" && strings.HasPrefix(a.Prefix, strings.TrimSuffix(s.value, "*"))
 		if strings.HasPrefix(s.name, "acl_ignore_namespace") && matchesPrefix {
 			found.add("%s disables ACLs for %s; remove that setting", s.name, a.inboxSection)
@@ -184,10 +183,9 @@ func (s setting) isACLRule() bool {
 // derive the lock from the configuration files and can't allow for per-user
 // differences. It also returns an error if adding the hook would break logins.
 func (a *configAdditions) checkUserFields(ctx context.Context) error {
-	// skipUserdb is set when we're only checking or regenerating an existing
-	// setup. a.LockMissing still describes that setup, which may have failed to
-	// add the lock because of the userdb. Assume that the problem remains,
-	// rather than add a hook that might break logins.
+	// We may only be checking or regenerating a setup that failed to add the
+	// lock because of the userdb. Assume that the problem remains, rather than
+	// add a hook that might break logins.
 	if a.skipUserdb && a.LockMissing {
 		return errors.New("a preflight check failed during the last setup")
 	}
@@ -273,11 +271,9 @@ func (a *configAdditions) lockWithSettings24() error {
 		l := lock{Protocol: protocol, LoadPlugin: !a.site.loads(protocol, "acl")}
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
-		// A user's folders can be reached through the INBOX namespace and its
-		// aliases, which are personal, and through shared namespaces. Lock the
-		// personal ones, and warn about shared ones that have no ACLs. POP3 and
-		// the indexer need no warning, since they don't let users choose a
-		// folder.
+		// Lock the personal namespaces, and warn about shared ones that have no
+		// ACLs. POP3 and the indexer need no warning, since they don't let
+		// users choose a folder.
 		for _, n := range a.userFolderNamespaces {
 			hasACL := !l.LoadPlugin && cmp.Or(a.site.getFor(protocol, n.section+"/acl_driver"), a.site.getFor(protocol, "acl_driver")) != ""
 			switch {
@@ -344,7 +340,7 @@ func (a *configAdditions) lockWithFiles23() error {
 
 	// If doveadm reads a file that now has our rules, they would lock out the
 	// replication service too, since it works through doveadm. Give doveadm a
-	// copy without them. copyOf gives the copy the original's owner and mode.
+	// copy without them.
 	if siteACL := a.globalACLFor("doveadm"); siteACL.enabled && textByPath[siteACL.path] != "" {
 		siteRules := strings.TrimPrefix(textByPath[siteACL.path], lockRules)
 		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, copyOf: siteACL.path}

@@ -52,8 +52,7 @@ type login struct {
 	ScriptUser, ScriptGroup string // account that runs the whole chain; empty for root
 	RunsAsMailUser          bool   // runs as each mailbox's owner, using "script-login -d"
 	// SiteScriptOwner is the USER:GROUP of the site's scripts, if our service
-	// runs as root and they don't. The hook's second run inherits that account,
-	// so package selftest checks that the account is able to run it.
+	// runs as root and they don't. The hook's second run inherits that account.
 	SiteScriptOwner string
 }
 
@@ -186,7 +185,6 @@ func (a *configAdditions) chainSiteScripts(ctx context.Context, l *login, socket
 }
 
 // settingReader returns a function that looks up a setting by running doveconf.
-// expandSettings uses it to replace references such as $default_internal_group.
 func (a *configAdditions) settingReader(ctx context.Context) func(name string) string {
 	return func(name string) string {
 		value, _ := a.Server().ReadSetting(ctx, name) // doveconf already worked in NewSetup

@@ -26,7 +26,6 @@ import (
 // state or Dovecot's configuration. The error says how to fix it.
 func (l Layout) CheckPermissions() error {
 	paths := appendConfigPaths(nil, l.Config)
-	// OwnDir holds the hook and our Dovecot settings.
 	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
 		// Audit dir and the files in it. The literal path dir/* doesn't exist,
 		// so auditing it checks whether another account could add more.
@@ -97,8 +96,7 @@ func appendConfigPaths(paths []string, file string) []string {
 	return paths
 }
 
-// glob is like filepath.Glob, but works under system.Root, the directory that
-// tests substitute for "/".
+// glob is like filepath.Glob, but works under system.Root.
 func glob(pattern string) []string {
 	matches, _ := filepath.Glob(system.Path(pattern)) // a malformed pattern matches nothing
 	for i, match := range matches {

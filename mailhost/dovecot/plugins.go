@@ -16,9 +16,6 @@ import (
 // replication looks like something the user did. This file keeps those plugins
 // behaving as they did before setup, and rejects configurations where that
 // isn't possible. docs/install/plugins.md describes the remaining differences.
-//
-// Mail that a user deletes goes to Expunged. In a pair, mail that doveadm
-// deletes goes to RemovedFolder.
 
 // pluginAdditions holds the template values for the site's plugins.
 type pluginAdditions struct {
@@ -49,9 +46,7 @@ type quotaRule struct {
 }
 
 // adaptPlugins adds the settings that the site's plugins need. It must run
-// after addExpunged, which fills in a.ExpungeConfigs. That has an entry for each
-// protocol that can delete mail, whose Folder is where that mail goes, or empty
-// if the site has chosen its own folder.
+// after addExpunged, which fills in a.ExpungeConfigs.
 func (a *configAdditions) adaptPlugins(ctx context.Context) error {
 	a.exemptFromAntispam()
 	a.exemptFromIndexing()
@@ -240,8 +235,8 @@ func (a *configAdditions) checkFolderKeys() error {
 var pluginField = regexp.MustCompile(`(?m)^(imapsieve_mailbox\d+_name|antispam_trash|mail_crypt_curve|crypt_user_key_curve)\t`)
 
 // checkPluginFields returns an error if any user in a sample has a field that
-// matches pluginField. Each field is reported once. The check is skipped when
-// we're only checking or regenerating an existing setup (a.skipUserdb).
+// matches pluginField. Each field is reported once. It does nothing if
+// a.skipUserdb is set.
 func (a *configAdditions) checkPluginFields(ctx context.Context) error {
 	hasFolderKeyRisk := a.isPair() && a.site.loadsPlugin("mail_crypt")
 	mayTrainSpamFilter := a.site.loadsPlugin("imap_sieve") || a.site.loadsPlugin("antispam")

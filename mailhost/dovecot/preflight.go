@@ -16,10 +16,6 @@ import (
 // failover. The checks in this file let setup reject them and explain the fix.
 // There are more in users.go and sieve.go. The checks that are methods on
 // configAdditions run as steps of [Setup.Plan].
-//
-// The existing configuration comes from Setup.site and the embedded Layout.
-// Layout.otherNamespaces lists the enabled namespaces other than the INBOX
-// namespace, and Layout.Naming says how LMTP turns an address into a username.
 
 // preflightErrors collects every problem that a check finds, so that the admin
 // can fix them all before rerunning the command.
@@ -123,8 +119,7 @@ func (a *configAdditions) checkReplicator() error {
 // checkPrefixes returns an error if "doveadm sync" would replicate the wrong
 // namespace, or the same folders twice. That command syncs the namespace with
 // an empty prefix or, failing that, the one whose prefix is INBOX plus a
-// separator, such as "INBOX.". It has to pick the INBOX namespace, whose prefix
-// is a.Prefix.
+// separator, such as "INBOX.". It has to pick the INBOX namespace.
 func (a *configAdditions) checkPrefixes() error {
 	var found preflightErrors
 	// The last character of a prefix is the separator.

@@ -139,7 +139,7 @@ type localLogin struct {
 
 // addProxy fills in the values for the template files/proxy.conf, for both
 // versions of Dovecot. It does nothing until "mailraft host connect" has set
-// a.Proxies, the addresses that HAProxy connects from.
+// a.Proxies.
 func (a *configAdditions) addProxy() {
 	if len(a.Proxies) == 0 {
 		return

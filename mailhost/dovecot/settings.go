@@ -243,8 +243,6 @@ func detectInstallation(ctx context.Context, s doveadm.Server) (version, config 
 	}
 	out, err := doveadm.RunProgram(ctx, "doveconf", args...)
 	if err != nil {
-		// checkOldSettings returns a more helpful error if Dovecot 2.4 is failing
-		// on our settings for 2.3, and nil otherwise.
 		return "", "", fmt.Errorf("read Dovecot configuration: %w", cmp.Or(checkOldSettings(ctx, args), err))
 	}
 

@@ -36,8 +36,7 @@ const (
 	filterExtension  = "vnd.dovecot.filter"
 )
 
-// sieveAdditions holds the Sieve part of configAdditions, the values from which
-// our configuration templates are rendered.
+// sieveAdditions holds the Sieve part of configAdditions.
 type sieveAdditions struct {
 	ExecuteDir string // socket directory for the execute extension
 	// PipeDir is the socket directory for the pipe extension. It's set only if

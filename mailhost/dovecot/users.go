@@ -68,8 +68,6 @@ func (a *configAdditions) checkUserList(ctx context.Context) error {
 	if err != nil {
 		return a.explainUserList(err)
 	}
-	// CheckLMTPKeepsDomain catches users that LMTP can't find because it strips the
-	// domain from their names.
 	return errors.Join(a.checkSystemAccounts(users), a.checkUserOverrides(ctx, users), a.checkHomes(ctx, users),
 		a.CheckLMTPKeepsDomain(ctx, SampleUsers(users)))
 }
@@ -138,8 +136,8 @@ func (a *configAdditions) checkUserOverrides(ctx context.Context, users []string
 
 // checkHomes returns an error if two sampled users have different mailboxes but
 // the same home directory. That's where we keep a mailbox's quarantined mail
-// and the marker file that records its last UID bump, so the two users' state
-// would get mixed up. Aliases for one mailbox may share a home.
+// and its UID bump marker, so the two users' state would get mixed up. Aliases
+// for one mailbox may share a home.
 func (a *configAdditions) checkHomes(ctx context.Context, users []string) error {
 	query := func(args ...string) string {
 		// A disabled account has no home. Other errors are left for replication

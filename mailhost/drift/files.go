@@ -107,12 +107,10 @@ func listUnverified(own, other configfile.Inventory) (paths []string) {
 // that's missing, out of scope or not a regular file has a zero Digest, so the
 // result includes files that only one server has.
 //
-// A file is only compared if it's Custom (created or edited by the site) on at
-// least one server. Either server can exclude it, through a built-in rule, such
-// as for backups and host-specific files, or a pattern in configfile.PathsFile.
+// A file is only compared if it's Custom on at least one server. Either server
+// can exclude it.
 //
-// isOtherFirst is [Peer.IsFirst], which lets both servers compute the same ID
-// for a difference.
+// See differenceID for isOtherFirst.
 func diffFiles(own, other FileInventory, isOtherFirst bool) (differences []FileDifference) {
 	accepted := makeSet(slices.Concat(own.Accepted, other.Accepted))
 	names := slices.AppendSeq(slices.Collect(maps.Keys(own.Files.Entries)), maps.Keys(other.Files.Entries))

@@ -14,8 +14,7 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// This file defines the inventory and takes one of this host. The Postfix and
-// Dovecot parts are in postfix.go and dovecot.go.
+// This file defines the inventory and takes one of this host.
 //
 // Apart from certificate files and /etc/mailname, taking an inventory is all or
 // nothing. If we skipped a part that couldn't be read, such as the users while
@@ -74,7 +73,6 @@ const (
 
 // readInventory takes an inventory of this host, leaving Accepted and Lasting unset.
 func readInventory(ctx context.Context) (*Inventory, error) {
-	// The zero Server selects Dovecot's default configuration file.
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
 		return nil, redactedCommandError("doveconf -n")

@@ -144,8 +144,7 @@ func (in *Inventory) addServices(lines string) {
 func isOurService(name string) bool { return name == "mailraft/unix" || name == postfix.BounceService }
 
 // parameterItem returns the Item for a main.cf parameter or a master.cf
-// override. Value is what we compare, and Shown is the version that's safe to
-// display. isBuiltIn is false for a parameter that the site defined itself.
+// override. isBuiltIn is false for a parameter that the site defined itself.
 func parameterItem(name, value string, isBuiltIn bool) Item {
 	switch {
 	case postfixKeyPath.MatchString(name) && value != "":

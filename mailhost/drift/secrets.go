@@ -17,8 +17,7 @@ var (
 	// safeName matches the Dovecot setting and section names that we can show.
 	safeName = regexp.MustCompile(`^[\w .*!/-]*$`)
 	// safeScalar matches an empty value, boolean, number, size or duration,
-	// such as "yes", "50M" or "30 secs". It also matches presentValue, the
-	// placeholder value for items where only existence matters.
+	// such as "yes", "50M" or "30 secs". It also matches presentValue.
 	safeScalar = regexp.MustCompile(`(?i)^(|yes|no|` + presentValue + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
 	// quotaRule matches a Dovecot quota rule, such as "*:storage=1G" or "Trash:ignore".
 	quotaRule = regexp.MustCompile(`^[\w*/. -]+:(ignore|((storage|bytes|messages)=[+-]?\d+[a-zA-Z%]*:?)+)$`)

@@ -22,10 +22,8 @@ import (
 )
 
 // This file fetches both inventories and decides which differences to report.
-// Admins update the servers one at a time, so Compare waits to see whether a
-// difference lasts. They may also want some settings to differ, and can
-// "accept" those differences to have them ignored. Each server keeps the IDs
-// accepted on either one, until "mailraft host disconnect" deletes them all.
+// Each server keeps the IDs of the differences accepted on either one, until
+// "mailraft host disconnect" deletes them all.
 
 // inventoryTimeout limits how long taking an inventory can take, in case the
 // userdb hangs.
@@ -36,8 +34,7 @@ const inventoryTimeout = 3 * time.Minute
 type Server struct {
 	acceptedFile string
 	readLink     func(context.Context) (sshlink.Config, error)
-	// These read the local host, and are replaced in tests. scanFiles is used
-	// in files.go.
+	// These read the local host, and are replaced in tests.
 	readInventory func(context.Context) (*Inventory, error)
 	readLimits    func(ctx context.Context, users []string) (map[string]Item, error)
 	scanFiles     func(context.Context) (configfile.Inventory, error)
@@ -171,7 +168,7 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 
 // takeInventory returns a fresh inventory of this host. It includes the IDs of
 // the differences that we have accepted, and of those that we last reported
-// (Lasting), from which the peer sets isLastingOnPeer.
+// (Lasting).
 func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
 	defer cancel()

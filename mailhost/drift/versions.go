@@ -27,7 +27,7 @@ func (in *Inventory) versionNeutral() *Inventory {
 		case quotaItem:
 			bytes := parseStorageLimit(item.Value)
 			item.Value = strconv.FormatUint(bytes, 10) + " bytes"
-			// Shown is Value with secrets redacted, and a size has none.
+			// A size has no secrets to redact.
 			item.Shown = item.Value
 			kept.Items[name] = item
 			if bytes == noLimit {

@@ -8,14 +8,8 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// account combines a request, which is one invocation of the hook, with the
-// mailbox it applies to. home and owner (the system user that owns the
-// mailbox's files) are either supplied by the hook's caller or filled in by
-// loadFromUserdb.
-//
-// There are two ways to run doveadm commands for an account: by starting a
-// doveadm process for each one, which is the default, or over the doveadm
-// server's socket.
+// account combines a request with the mailbox it applies to. home and owner are
+// either supplied by the hook's caller or filled in by loadFromUserdb.
 type account struct {
 	*request
 	user  string

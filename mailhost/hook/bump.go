@@ -19,15 +19,13 @@ import (
 //
 // The passive server may be missing the active server's latest messages, so
 // after a failover it could assign their IMAP UIDs to different messages. To
-// prevent that, the first use of a mailbox after an activation (a failover or
-// switchover) raises UIDNEXT and HIGHESTMODSEQ in every folder past anything
-// the other server can have used. The bump is recorded in a marker file in the
-// home directory, and later uses only need to read the marker.
+// prevent that, the first use of a mailbox after an activation raises UIDNEXT
+// and HIGHESTMODSEQ in every folder past anything the other server can have
+// used. The bump is recorded in a marker file in the home directory, and later
+// uses only need to read the marker.
 //
-// The UID space is divided into numbered blocks. One server uses the even
-// blocks and the other the odd ones, so their bumps never land in the same
-// block. The server's role (role.go) names the block for the current
-// activation.
+// One server uses the even UID blocks and the other the odd ones, so their
+// bumps never land in the same block.
 
 const (
 	blockSize = 1 << 16
@@ -92,9 +90,9 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 		return err
 	}
 
-	// The site's welcome script, which Dovecot runs when it creates INBOX, must
-	// come first. The bump could create INBOX without running it, and the
-	// script may deliver mail, which needs the lock.
+	// The site's welcome script must come first. The bump could create INBOX
+	// without running it, and the script may deliver mail, which needs the
+	// lock.
 	a.runWelcomeScript(ctx)
 
 	var lock *os.File
@@ -117,8 +115,7 @@ func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
 
 // lockAndBump acquires the home directory lock and a slot, and then bumps all
 // folders. The lock serializes bumps of this mailbox, and the caller releases
-// it by closing the file. Slots limit how many bumps run at once on the whole
-// server (slot.go). A delivery needs no slot, because the members limit
+// it by closing the file. A delivery needs no slot, because the members limit
 // concurrent deliveries, and fail over if their test message is slow.
 //
 // We never wait for the lock or a slot while holding the other. Users can hold

@@ -16,10 +16,8 @@ import (
 // don't know about. Those mailboxes don't need a UID bump. This is only an
 // optimization: if anything here fails, the mailbox is bumped as usual.
 
-// exemptionFile starts with a line that holds the UID block (see bump.go) that
-// the exemptions apply to. Each remaining line is a mailbox.Exemption: a digest
-// of a username and that user's folder counters, which stops matching as soon
-// as the mailbox changes.
+// exemptionFile starts with a line that holds the UID block that the exemptions
+// apply to. Each remaining line is a mailbox.Exemption.
 const exemptionFile = "waivers"
 
 // storeExemptions replaces the contents of exemptionFile. lines holds the block

@@ -94,9 +94,8 @@ func (r *request) awaitSlot(ctx context.Context, p purpose) (slot, error) {
 	return s, nil
 }
 
-// chownSlots gives the slot files to LoginUser, the non-root user that runs the
-// login hook on some sites, so that it can open them. It does nothing if there
-// is no such user, and ignores errors.
+// chownSlots gives the slot files to LoginUser, so that it can open them. It
+// does nothing if there is no such user, and ignores errors.
 func (r *request) chownSlots() {
 	o, err := parseOwner(r.LoginUser, "0" /* gid */)
 	if err != nil {

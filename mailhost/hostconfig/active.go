@@ -19,9 +19,9 @@ import (
 // is-active".
 //
 // Such jobs often run as the mail user, who can't read /etc/mailraft or use the
-// Unix socket of the local cluster member (the mailraft service). So we query
-// the member's HTTP health listener instead. It's already open to local users,
-// and our firewall rules stop them from impersonating it.
+// Unix socket of the local member. So we query the member's HTTP health
+// listener instead. It's already open to local users, and our firewall rules
+// stop them from impersonating it.
 
 // ActiveURLFile holds the health check URL for this server's database copy.
 // It's world-readable.

@@ -5,8 +5,7 @@
 // reconfigure Postfix, Dovecot or any other program.
 //
 // A cluster has two mailbox servers, each with a copy of the database (the set
-// of mailboxes), and a witness, a third host that votes but has no mailboxes.
-// Each of the three runs a member, the mailraft cluster service. A server is
+// of mailboxes), and a witness. Each of the three runs a member. A server is
 // connected once "mailraft host connect" has routed its deliveries through the
 // members, and its mail clients through HAProxy to the active Dovecot.
 //

@@ -15,9 +15,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Each server keeps a replica of the mail queued in its peer's Postfix. Package
-// queuemirror does the work, and this file wires it up to the local Postfix and
-// the peer's address.
+// This file wires package queuemirror up to the local Postfix and the peer's
+// address.
 
 const (
 	mirrorDir    = StateDir + "/spool"
@@ -33,8 +32,7 @@ var ErrNoPostfix = errors.New(`mailraft is not connected to Postfix on this host
 func (s Host) HasMirror() bool { return s.HasPostfixPair() && !s.IsMirrorOff }
 
 // HasPostfixPair reports whether this server has a peer and its Postfix is
-// connected to mailraft, which is when s.PostfixOriginals holds the original
-// main.cf settings.
+// connected to mailraft.
 func (s Host) HasPostfixPair() bool { return len(s.PostfixOriginals) > 0 && len(s.Servers) == 2 }
 
 // NewMirror returns this server's queue mirror. The mirror only connects to the

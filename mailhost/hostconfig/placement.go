@@ -75,10 +75,10 @@ func withoutReplaced(members []api.MemberInfo) []api.MemberInfo {
 	})
 }
 
-// DriftPeer identifies the other server for package drift, which compares the
-// two servers' configurations. The servers must agree on an order to compute
-// the same ID for a difference, so IsFirst is set if the other server's copy
-// name sorts before ours. It panics if p has fewer than two servers.
+// DriftPeer identifies the other server for package drift. The servers must
+// agree on an order to compute the same ID for a difference, so IsFirst is set
+// if the other server's copy name sorts before ours. It panics if p has fewer
+// than two servers.
 func (p Placement) DriftPeer() drift.Peer {
 	own, other := p.Servers.Self(), p.Servers.Peer()
 	return drift.Peer{Addr: other.Addr, IsFirst: other.Copy < own.Copy}

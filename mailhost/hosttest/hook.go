@@ -8,11 +8,10 @@ import (
 	"mailraft/internal/system"
 )
 
-// BuildHook compiles mailraft-hook, the program that Dovecot runs before each
-// login and delivery. It's for tests that set up a real Dovecot from within the
-// test process. The setup code looks for the hook next to the mailraft
-// executable, so BuildHook overrides that executable's path for the rest of the
-// test.
+// BuildHook compiles mailraft-hook. It's for tests that set up a real Dovecot
+// from within the test process. The setup code looks for the hook next to the
+// mailraft executable, so BuildHook overrides that executable's path for the
+// rest of the test.
 func BuildHook(t *testing.T) {
 	dir := t.TempDir()
 	if out, err := exec.Command("go", "build", "-o", dir, "mailraft/cmd/mailraft-hook").CombinedOutput(); err != nil {

@@ -25,9 +25,8 @@ const (
 	memberPIDCommand = "systemctl show --value --property=MainPID " + config.ServiceName
 )
 
-// Member is a stub for the admin API of the cluster member (the mailraft
-// service) on a Host. It accepts every write request and logs it in the host's
-// Changes.
+// Member is a stub for the admin API of the cluster member on a Host. It
+// accepts every write request and logs it in the host's Changes.
 type Member struct {
 	Client *api.Client
 	Status api.Status // tests may modify this between commands

@@ -18,11 +18,11 @@ import (
 	"mailraft/mailhost/hostconfig"
 )
 
-// This file contains the changes that the installer makes to the cluster (the
-// "boundary") rather than to this host: the mailbox database, delivery settings
-// and join tokens. Each one is an admin API request to the local member,
-// h.Member. Functions that call h.Member.Post instead of changeBoundary must
-// not be called in a dry run.
+// This file contains the changes that the installer makes to the cluster rather
+// than to this host: the mailbox database, delivery settings and join tokens.
+// Each one is an admin API request to the local member, h.Member. Functions
+// that call h.Member.Post instead of changeBoundary must not be called in a dry
+// run.
 
 // addDatabase creates the pair's mailbox database in a new cluster, with one
 // copy on each server, and routes all domains to it. This server has the

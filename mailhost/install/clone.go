@@ -71,8 +71,7 @@ func (h *host) clonedMemberError() error {
 
 	// Two files must be copied back to /etc/mailraft. FirewallFile protects
 	// ports that the cloned Dovecot still listens on, such as LMTP, until the
-	// join replaces its rules. PathsFile lists the extra configuration files
-	// that the two servers compare, and must be the same on both.
+	// join replaces its rules. PathsFile must be the same on both servers.
 	var restore string
 	for _, file := range slices.DeleteFunc([]string{hostconfig.FirewallFile, configfile.PathsFile}, isMissing) {
 		restore += fmt.Sprintf("\n  cp -p /etc/mailraft.cloned/%s /etc/mailraft/", filepath.Base(file))

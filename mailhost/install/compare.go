@@ -134,8 +134,8 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (failedSteps []string) 
 
 // newDriftServer returns the drift.Server that compares this server with the
 // other one. It fails unless the cluster's status lists a pair that includes
-// this host (h.HasOwnCopy). Call it before h.DriftPeer, which identifies the
-// other server using the h.Servers loaded here.
+// this host. Call it before h.DriftPeer, which identifies the other server
+// using the h.Servers loaded here.
 func (h *host) newDriftServer() (*drift.Server, error) {
 	if h.loadPlacement(); len(h.Servers) != 2 || !h.HasOwnCopy {
 		return nil, errors.New("no database has one copy on this host and one on another member's host")

@@ -44,10 +44,8 @@ func (h *host) connect() error {
 		return h.report(result{DryRun: h.IsDryRun}, func() { h.println("This server is already connected; nothing to change.") })
 	}
 
-	// The pairing holds the shared secret and ports that "host init", "host
-	// join" or "host replace" saved for us to apply to Dovecot. It's nil once a
-	// run has succeeded. Keep it for the summary, because configureServer
-	// clears it.
+	// The pairing is nil once a run has succeeded. Keep it for the summary,
+	// because configureServer clears it.
 	pairing := h.saved.Pairing
 	if pairing != nil && h.IsDryRun { // later steps can't be previewed until Dovecot has our settings
 		return h.endDryRun()
@@ -79,15 +77,14 @@ func (h *host) configureServer(steps ...func() error) error {
 		}
 	}
 
-	// recordRoutes finds the Postfix parameters that deliver to Dovecot, and
-	// stores them in h.saved.PostfixOriginals. It normally comes first, because
-	// connectMember needs the result. But it fails unless Dovecot is listening
-	// for LMTP. If a connected server has lost our Dovecot settings,
-	// moveClientPorts must first restore them, and connectMember makes do with
-	// the parameters from the earlier run.
+	// recordRoutes normally comes first, because connectMember needs the
+	// result. But it fails unless Dovecot is listening for LMTP. If a connected
+	// server has lost our Dovecot settings, moveClientPorts must first restore
+	// them, and connectMember makes do with the parameters from the earlier
+	// run.
 	//
-	// h.dovecot.Moved lists the ports that HAProxy has taken over. It's saved
-	// in a file of our own, so it survives such a loss.
+	// h.dovecot.Moved is saved in a file of our own, so it survives such a
+	// loss.
 	wasConnected := len(h.dovecot.Moved) > 0
 	if wasConnected && h.checkLMTPListening() != nil {
 		steps = append(steps, h.connectMember, h.moveClientPorts, h.recordRoutes, h.save)
@@ -136,10 +133,9 @@ func (h *host) replaceRevokedCertificate() error {
 	return o.enrollReplicationClient(h.ctx)
 }
 
-// writeActiveURL saves the URL that "host is-active" queries to tell cron jobs
-// whether this server is the active one. It does nothing on a host that isn't
-// connected, so it must run after moveClientPorts has written HAProxy's
-// configuration, which is what IsConnected checks for.
+// writeActiveURL saves the URL that "host is-active" queries. It does nothing
+// on a host that isn't connected, so it must run after moveClientPorts has
+// written HAProxy's configuration, which is what IsConnected checks for.
 func (h *host) writeActiveURL() error {
 	if h.IsDryRun || !hostconfig.IsConnected() {
 		_, err := system.Stat(hostconfig.ActiveURLFile)
@@ -286,9 +282,8 @@ func (h *host) withHostServiceStopped(steps ...func() error) error {
 }
 
 // checkIMAPAddresses returns an error if a copy's IMAP address doesn't use a
-// direct port, the one that bypasses HAProxy (such as 20993 for 993). The
-// members would otherwise reach HAProxy, which could route them to a different
-// copy.
+// direct port (such as 20993 for 993). The members would otherwise reach
+// HAProxy, which could route them to a different copy.
 func (h *host) checkIMAPAddresses() error {
 	for _, c := range h.Database.Copies {
 		u, err := url.Parse(c.IMAP)
@@ -378,8 +373,7 @@ func (h *host) moveClientPorts() error {
 	}
 	if err := h.activateClientPorts(); err != nil {
 		// Users may be unable to connect at this point, so go back to the
-		// configuration that worked, even after Ctrl-C. Undo restores Dovecot's
-		// files, and adds the outcome to err.
+		// configuration that worked, even after Ctrl-C.
 		h.ctx = context.WithoutCancel(h.ctx)
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {

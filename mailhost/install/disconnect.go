@@ -27,10 +27,9 @@ import (
 // that either of them accepted. The command has no dry run.
 func (h *host) disconnect() error {
 	h.loadPlacement()
-	// Normally only the active server keeps serving users. h.Servers lists the
-	// servers that still have a copy of the database, starting with this host
-	// if HasOwnCopy is set. A host without a copy is treated as passive, since
-	// an earlier run may have removed its copy and then failed.
+	// Normally only the active server keeps serving users. A host without a
+	// copy is treated as passive, since an earlier run may have removed its
+	// copy and then failed.
 	keepsServing := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
 	// These are the passive server's steps, and the switch shortens them for
@@ -103,8 +102,6 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 		system.RemoveAll(hostconfig.HAProxyFile),
 		system.RemoveAll(hostconfig.StateDir),
 		system.RemoveAll(hostconfig.ActiveURLFile),
-		// Saving nil removes the replication settings. The zero Server is the
-		// default Dovecot instance.
 		hostconfig.WriteSync(doveadm.Server{}, nil),
 	)
 }
@@ -121,9 +118,8 @@ func (h *host) warnAboutMariaDB() {
 
 // disableServiceAndMirror stops and disables mailraft-host, which would
 // otherwise report the remaining steps as failures and reload the firewall. It
-// then deletes the queue mirror, each server's copy of the other's Postfix
-// queue, on both servers. That fails if the mirror may hold the last copy of a
-// message.
+// then deletes the queue mirror on both servers. That fails if the mirror may
+// hold the last copy of a message.
 func (h *host) disableServiceAndMirror() error {
 	if err := h.runSystemctl("disable", "--now", hostconfig.Service); err != nil {
 		return err
@@ -146,8 +142,6 @@ func (h *host) resumeHostService() error {
 // disables Postfix, which would otherwise deliver to mailboxes that nobody
 // reads.
 func (h *host) drainPostfix() error {
-	// PostfixOriginals holds the original values of the settings that "host
-	// connect" changed, so it's empty if Postfix was never rerouted.
 	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
 	}
@@ -190,9 +184,9 @@ func (h *host) removeCopy() error {
 		return nil
 	}
 
-	// DataThrough is the time up to which a copy has all the mail, so a value
-	// after start means that a round has completed since. HasLaggingMailboxes
-	// ignores the mailboxes of disabled accounts, which are checked below.
+	// A DataThrough after start means that a round has completed since.
+	// HasLaggingMailboxes ignores the mailboxes of disabled accounts, which are
+	// checked below.
 	start, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
 		h.loadPlacement()
@@ -216,9 +210,9 @@ func (h *host) removeCopy() error {
 	return h.changeDatabase(ops.CopyRemove, api.Copy{Name: own})
 }
 
-// checkQuarantine returns an error if replication has quarantined any mail,
-// that is, set it aside for the admin to review. That mail exists nowhere else,
-// and can only be restored while the replication service is still in use.
+// checkQuarantine returns an error if replication has quarantined any mail.
+// That mail exists nowhere else, and can only be restored while the replication
+// service is still in use.
 func checkQuarantine(q *api.Quarantine) error {
 	if q == nil {
 		return nil
@@ -230,8 +224,7 @@ func checkQuarantine(q *api.Quarantine) error {
 // may exist only on the passive copy. Replication can't compare those
 // mailboxes, and this copy may have been active when the mail arrived.
 func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
-	// Exceptions are the mailboxes that are behind the rest. removeCopy has
-	// waited until only those of disabled accounts are left.
+	// removeCopy has waited until the only exceptions are disabled accounts.
 	behind := passive.Replication.Exceptions
 	if behind == nil {
 		return nil

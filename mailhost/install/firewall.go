@@ -36,10 +36,6 @@ import (
 //   - Only a port's owner may listen on it.
 //   - The member's HTTP port isn't an internal port. It's also open to all
 //     local users, the witness and any monitoring hosts.
-//
-// When HAProxy takes over a port such as 993, Dovecot listens on a "moved" port
-// (10993) for HAProxy and, for IMAP only, on a "direct" port (20993) for the
-// members.
 
 const (
 	rootUID      = 0
@@ -122,12 +118,11 @@ func (h *host) configureFirewall() error {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
 
-	// --allow (h.Allow) replaces the saved list of monitoring hosts.
 	if len(h.Allow) > 0 {
 		h.saved.AllowedMonitors = h.Allow
 	}
-	// Save the users of any content filter, such as spampd, between Postfix and
-	// the member. collectInternalPorts allows them to connect to the member.
+	// Save the content filter's users, which collectInternalPorts allows to
+	// connect to the member.
 	h.recordFilterUsers()
 	h.Firewall = firewall{Monitors: h.saved.AllowedMonitors}
 	if err := runSteps(h.resolveHosts, h.collectInternalPorts, h.applyRules); err != nil {
@@ -139,9 +134,7 @@ func (h *host) configureFirewall() error {
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
-// resolveHosts fills in the addresses in h.Firewall: MailHosts for the two
-// servers, Hosts for those plus the witness, and OwnAddresses for the ones that
-// belong to a local interface.
+// resolveHosts fills in the addresses in h.Firewall.
 func (h *host) resolveHosts() error {
 	var servers, witnesses []string
 	for _, s := range h.saved.Servers { // includes a server that hasn't joined yet
@@ -247,7 +240,6 @@ func (h *host) collectInternalPorts() error {
 			internalPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
 			internalPort{Number: postfix.BouncePort, Clients: member}) // Postfix's listener for the member's DSNs
 	}
-	// h.Ports lists the mail client ports: IMAP, POP3 and ManageSieve.
 	for _, p := range h.Ports {
 		ports = append(ports, internalPort{Number: p.Moved(), Clients: haproxy})
 		// Only IMAP has a direct port.

@@ -104,8 +104,7 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 func Connect(ctx context.Context, o Options) error {
 	// After a Dovecot upgrade, our old settings may stop it from loading its
 	// configuration, which would make runOnHost fail. If so, take them out
-	// until connect regenerates them. The zero doveadm.Server is the local
-	// Dovecot with its default configuration file.
+	// until connect regenerates them.
 	if !o.IsDryRun {
 		if err := dovecot.ExcludeOldSettings(ctx, doveadm.Server{}); err != nil {
 			return err
@@ -217,8 +216,8 @@ func newHost(ctx context.Context, o Options) (h *host, err error) {
 }
 
 // loadMemberConfig loads the local member's configuration file, and sets
-// h.SMTPPort and h.HTTPPort from it. It returns a ConfigError, which has its
-// own exit code, if the file is invalid.
+// h.SMTPPort and h.HTTPPort from it. It returns a ConfigError if the file is
+// invalid.
 func (h *host) loadMemberConfig() (err error) {
 	if h.memberConfig, err = config.LoadDraft(system.Path(config.DefaultPath)); err != nil {
 		return ConfigError{err}
@@ -280,10 +279,8 @@ func (h *host) endDryRun() error {
 // mail from the Internet. We assume so unless the member listens on port 25.
 func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
-// loadPlacement searches h.status for the mailbox database that has a copy on
-// this host, and sets h.Database, h.Servers and h.HasOwnCopy. If there is none,
-// as on the witness, HasOwnCopy is false and the other two describe the last
-// database listed in h.status, if any.
+// loadPlacement sets h.Database, h.Servers and h.HasOwnCopy from h.status. See
+// hostconfig.FindPlacement.
 func (h *host) loadPlacement() {
 	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.memberConfig.Values.Name)
 }

@@ -35,9 +35,7 @@ import (
 //     step that interrupts users.
 //
 // Any step can be rerun after a failure, because the outstanding work is saved
-// to disk in h.saved.Pairing. The pairing holds the shared secret, the ports
-// and this server's role until connecting has applied them to Dovecot
-// (pairDovecot).
+// to disk in h.saved.Pairing.
 //
 // The local member gets its name when it creates or joins a cluster, so an
 // empty h.memberConfig.Values.Name means that this host has no member yet.
@@ -84,7 +82,7 @@ func Init(ctx context.Context, o Options, second string) error {
 
 	// Keep the secret from an earlier run, because the second server may
 	// already have it. The exception is if the admin has set Dovecot's
-	// doveadm_password (HasSiteSecret), which always serves as the secret.
+	// doveadm_password, which always serves as the secret.
 	pairing := h.newPairing()
 	if earlier := h.saved.Pairing; earlier != nil && !h.dovecot.HasSiteSecret {
 		pairing.Secret = earlier.Secret
@@ -238,8 +236,6 @@ func Join(ctx context.Context, o Options) error {
 			return err
 		}
 	}
-	// checkNetwork rejects a public address unless the admin has confirmed it,
-	// because some traffic between the hosts isn't encrypted.
 	failures := errors.Join(
 		checkNetwork(invited.Pairing.Confirmations, own),
 		h.checkReachable(invited.MemberAddr),
@@ -337,10 +333,8 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	return nil
 }
 
-// setUpMember creates and starts the local member through the
-// Options.CreateMember callback, which is safe to call again on a rerun. It
-// sets o.Hostname only if the system has no fully qualified name for the member
-// to use by default.
+// setUpMember creates and starts the local member. It sets o.Hostname only if
+// the system has no fully qualified name for the member to use by default.
 func (h *host) setUpMember(o MemberOptions) error {
 	if name, isFromPostfix := h.detectFQDN(); isFromPostfix {
 		o.Hostname = name

@@ -81,9 +81,9 @@ func (h *host) newServerInvitation(token, memberAddr string) invitation {
 	i.AddsOriginalTo = h.saved.AddsOriginalTo
 	i.Hostname = h.memberConfig.Values.Hostname
 
-	// Convert our pairing (the pending Dovecot setup) to the other server's.
-	// Exactly one of us is the driver. Only "host init" sets AddsDatabase, and
-	// only for its own server, so without it we must be replacing a server.
+	// Convert our pairing to the other server's. Exactly one of us is the
+	// driver. Only "host init" sets AddsDatabase, and only for its own server,
+	// so without it we must be replacing a server.
 	i.Pairing = *h.saved.Pairing
 	i.IsReplacement = !i.Pairing.AddsDatabase
 	i.Pairing.IsDriver, i.Pairing.AddsDatabase = !i.Pairing.IsDriver, false

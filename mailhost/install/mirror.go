@@ -22,9 +22,7 @@ import (
 // the other server was lost, in which case it may already have been sent.
 //
 // This file implements the related commands. The mirroring itself is in package
-// queuemirror, and runs in the mailraft-host service. h.saved.HasPostfixPair
-// reports whether this server has a peer and a connected Postfix, and HasMirror
-// whether mirroring is also turned on.
+// queuemirror, and runs in the mailraft-host service.
 
 const (
 	// reconcileService runs at boot, before Postfix starts. It moves aside any
@@ -162,8 +160,6 @@ func SetMirror(ctx context.Context, o Options, isOn bool) error {
 			h.saved.IsMirrorOff = !isOn
 			return h.save()
 		}
-		// withHostServiceStopped stops mailraft-host, runs the steps in order,
-		// calls enableReconcileIfMirroring, and starts the service again.
 		if isOn {
 			return h.withHostServiceStopped(set)
 		}

@@ -74,9 +74,7 @@ func appendUniqueFailures(texts []string, err error) []string {
 }
 
 // checkServer returns every problem that would prevent connecting this server's
-// Postfix, Dovecot and firewall to mailraft. That includes h.clientPortsErr,
-// which loadDovecot sets if HAProxy can't take over Dovecot's ports. It doesn't
-// need a running member.
+// Postfix, Dovecot and firewall to mailraft. It doesn't need a running member.
 func (h *host) checkServer() error {
 	var noProxy, noPostfix error
 	if _, err := system.LookPath("haproxy"); err != nil {
@@ -112,8 +110,8 @@ func (h *host) checkDovecot() error {
 
 // checkMember returns an error unless this host is already a member of the
 // inviting cluster or can become one. A member that's configured but stopped
-// passes, since we can't ask which cluster it belongs to. invited is the
-// decoded join token, and ownAddr is this host's IP address.
+// passes, since we can't ask which cluster it belongs to. ownAddr is this
+// host's IP address.
 func (h *host) checkMember(invited invitation, ownAddr string) error {
 	// A host that was cloned from another one still has that host's member, and
 	// may have its hostname too.
@@ -148,9 +146,9 @@ func (h *host) checkMember(invited invitation, ownAddr string) error {
 // checkTokenCurrent returns an error if the token's SSH link secret is no
 // longer the one that the inviting server, invited.Servers.Peer(), uses.
 func (h *host) checkTokenCurrent(invited invitation) error {
-	// Try the secret on the SSH link, whose port Dial derives from the doveadm
-	// port. Only a rejected secret counts as a failure, because in a new
-	// installation the first server doesn't listen until "host connect".
+	// Try the secret on the SSH link. Only a rejected secret counts as a
+	// failure, because in a new installation the first server doesn't listen
+	// until "host connect".
 	link := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
 	c, err := link.Dial(h.ctx, invited.Servers.Peer().Addr)
 	if err == nil {

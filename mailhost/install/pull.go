@@ -26,8 +26,7 @@ func PullConfig(ctx context.Context, o Options, paths []string) error {
 	return runOnHost(ctx, o, func(h *host) error { return h.pullConfig(paths) })
 }
 
-// pullConfig implements [PullConfig]. It uses package drift, whose Server runs
-// in this process and compares our configuration with the other server's.
+// pullConfig implements [PullConfig].
 func (h *host) pullConfig(paths []string) error {
 	comparer, err := h.newDriftServer()
 	if err != nil {
@@ -168,8 +167,7 @@ func checkDKIMComplete(differences, chosen []drift.FileDifference, unverified []
 
 // skipReason explains why a file must not be copied, or returns "" if it may
 // be. isNamed means that the admin gave its exact path, rather than a parent
-// directory. In d, OwnState describes this server's file and OtherState the one
-// we'd copy.
+// directory.
 func skipReason(d drift.FileDifference, isNamed bool) string {
 	either := func(state configfile.State) bool { return d.OwnState == state || d.OtherState == state }
 	switch {

@@ -25,12 +25,11 @@ import (
 )
 
 // A package upgrade replaces our executable, but not the configuration that we
-// generated for Dovecot, HAProxy and nftables, or Dovecot's copy of the hook
-// (our helper program that it runs during logins and deliveries). Reconfigure
-// brings those up to date, and the watchdog in mailraft-host calls ListOldFiles
-// and ListOldPrograms to find anything that is still outdated. We rely only on
-// locally saved state, because upgrades are often unattended and the other
-// hosts may be down.
+// generated for Dovecot, HAProxy and nftables, or Dovecot's copy of the hook.
+// Reconfigure brings those up to date, and the watchdog in mailraft-host calls
+// ListOldFiles and ListOldPrograms to find anything that is still outdated. We
+// rely only on locally saved state, because upgrades are often unattended and
+// the other hosts may be down.
 
 const proxyReloadTimeout = 30 * time.Second
 
@@ -57,7 +56,6 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	}
 
 	h.Screen = screen
-	// writeActiveURL saves the URL that "host is-active" queries.
 	return errors.Join(dovecotErr, h.updateFirewall(), h.updateProxy(), h.writeActiveURL(), h.restartOldPrograms())
 }
 
@@ -73,11 +71,9 @@ func loadHostOffline(ctx context.Context, setup *dovecot.Setup) (*host, error) {
 		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, hostconfig.HostFile)
 	}
 
-	// Moved lists the mail client ports that HAProxy took over from Dovecot.
 	h.dovecot, h.Ports = setup, setup.Moved
 	h.Database, h.Servers = api.Database{Name: h.saved.Database}, h.saved.Servers
 	h.Firewall = firewall{Addresses: h.saved.Addresses, Monitors: h.saved.AllowedMonitors}
-	// Complete h.Firewall with the ports to protect, such as LMTP and doveadm.
 	return h, h.collectInternalPorts()
 }
 
@@ -134,9 +130,8 @@ func (h *host) updateProxy() error {
 	// Keep the old file in case the reload fails. We can ignore a read error,
 	// since HAProxy couldn't have started without the file.
 	previousConfig, _ := system.ReadFile(hostconfig.HAProxyFile)
-	// Install the new file if "haproxy -c -f" accepts it. No reload is needed
-	// if HAProxy is stopped, or is already running the right configuration and
-	// executable.
+	// No reload is needed if HAProxy is stopped, or is already running the
+	// right configuration and executable.
 	if err := h.writeCheckedTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !needsReload() {
 		return err
 	}
@@ -245,9 +240,9 @@ func (h *host) isFileOutdated(path string) bool {
 var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
 
 // proxyRunsOldConfig reports whether HAProxy is running with a configuration
-// other than the one this version would generate. render embeds a checksum in
-// the configuration as its description, which HAProxy reports back. If HAProxy
-// is running but doesn't answer, we assume that its configuration is old.
+// other than the one this version would generate. It goes by the checksum that
+// render embeds. If HAProxy is running but doesn't answer, we assume that its
+// configuration is old.
 func (h *host) proxyRunsOldConfig() bool {
 	info, err := watchdog.QueryProxy(h.ctx, system.Path(hostconfig.ProxySocket), "show info")
 	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket when HAProxy stops

@@ -35,9 +35,9 @@ import (
 // For a pair, the command is run on one server with --doveadm-port, which
 // generates and prints the secret. It's then run on the other server with
 // --peer, which prompts for the secret and makes that server the driver. The
-// secret is Dovecot's doveadm_password, so if the site has already set one
-// (Setup.HasSiteSecret), we use that instead. A DoveadmPort of 0 means that the
-// server isn't part of a pair.
+// secret is Dovecot's doveadm_password, so if the site has already set one, we
+// use that instead. A DoveadmPort of 0 means that the server isn't part of a
+// pair.
 
 // replicationClientPrefix, followed by the hostname, is the replication service's
 // client name in the cluster.
@@ -384,9 +384,8 @@ func (o SetupOptions) enrollReplicationClient(ctx context.Context) error {
 }
 
 // logInToPeer checks secret by connecting to the other server's SSH link. peer
-// is that server's doveadm address, from which Dial derives the link's port. It
-// retries refused connections for a few seconds, in case the service there has
-// only just started.
+// is that server's doveadm address. It retries refused connections for a few
+// seconds, in case the service there has only just started.
 func logInToPeer(ctx context.Context, peer, secret string) error {
 	const attempts = 5
 	for attempt := 1; ; attempt++ {

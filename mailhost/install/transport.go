@@ -24,22 +24,13 @@ import (
 // This file reroutes Postfix's mailbox deliveries from Dovecot to the members,
 // and restores the original routing on disconnect.
 //
-// A transport is Postfix's term for a delivery method, such as
-// "lmtp:unix:private/dovecot-lmtp". A route is a setting, such as
-// virtual_transport, that selects a transport leading to Dovecot. We point
-// every route at our own transport, which delivers to the local member or else
-// to the other server's.
+// We point every route (see package postfix) at our own transport, which
+// delivers to the local member or else to the other server's.
 //
-// h.saved.PostfixOriginals maps the main.cf parameters that we change to their
-// original values, with "" for one that wasn't set. They come from
-// recordRoutes, or from the other server in the token for "host join". If the
-// map is empty, we leave Postfix alone. That's an error if Postfix receives the
-// mail from the Internet (isBehindPostfix), but not if the member listens on
-// port 25 itself.
-//
-// Some sites have a content filter, such as spampd, between Postfix and
-// Dovecot. It stays in the path, so the admin has to point it at the member
-// instead.
+// h.saved.PostfixOriginals comes from recordRoutes, or from the other server in
+// the token for "host join". If it's empty, we leave Postfix alone. That's an
+// error if Postfix receives the mail from the Internet (isBehindPostfix), but
+// not if the member listens on port 25 itself.
 
 // checkPostfixRoutes returns every problem that would prevent connecting
 // Postfix. It changes nothing and doesn't need a running member. If Postfix is

@@ -190,11 +190,11 @@ func (r Routes) checkBypass() error {
 		}
 	}
 
-	// Lookup tables keep their entries for Dovecot (r.tableRoutes), which we
-	// translate to our transport. That takes two main.cf settings: a translator
-	// in the list of tables, such as transport_maps, and an entry in
-	// translationsParameter. If planning the translation again would change
-	// either, some route isn't being translated.
+	// Lookup tables keep their entries for Dovecot, which we translate to our
+	// transport. That takes two main.cf settings: a translator in the list of
+	// tables, such as transport_maps, and an entry in translationsParameter. If
+	// planning the translation again would change either, some route isn't
+	// being translated.
 	plan := r.planTranslations()
 	for _, param := range tableParameters {
 		isTranslated := plan[param] == r.mainCF[param] && plan[translationsParameter] == r.mainCF[translationsParameter]

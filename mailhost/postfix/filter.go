@@ -36,10 +36,9 @@ func (all Settings) detectFilter(ctx context.Context, listeners []string) string
 	// A filter must be on this host. For any other destination, host is empty.
 	//
 	// Before we reconfigure Postfix, the filter is a destination other than
-	// Dovecot that Postfix reaches with its LMTP client (lmtpAgent). Afterward,
-	// it's the only server in our transport, as in
-	// "mailraft:[127.0.0.1]:10025". Without a filter, our transport always
-	// lists both members, separated by a comma.
+	// Dovecot that Postfix reaches with its LMTP client. Afterward, it's the
+	// only server in our transport, as in "mailraft:[127.0.0.1]:10025". Without
+	// a filter, our transport always lists both members, separated by a comma.
 	isOursWithOneServer := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",")
 	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !all.isLocalDovecot(transport, listeners)
 	isFilter := isOursWithOneServer || isOtherLMTP

@@ -1,7 +1,7 @@
 // Package postfix reconfigures the local Postfix to send mailbox deliveries
-// through the mailraft members (the cluster's SMTP servers, one on each mailbox
-// server) instead of straight to Dovecot. It only changes final delivery,
-// leaving the site's domains, aliases, filters and outgoing mail alone.
+// through the mailraft members instead of straight to Dovecot. It only changes
+// final delivery, leaving the site's domains, aliases, filters and outgoing
+// mail alone.
 //
 // Start with [DetectRoutes], which works out how Postfix currently reaches
 // Dovecot. [Routes.Plan] computes the new main.cf [Settings], [Routes.Connect]
@@ -419,15 +419,11 @@ func (r Routes) Plan(originals Settings, transport string) Settings {
 		baseName, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
 		case name == translationsParameter:
-			// This key is present if a lookup table has routes to Dovecot. Put
-			// translators in front of those tables, and set the mapping that
-			// they use (see tables.go).
+			// This key is present if a lookup table has routes to Dovecot.
 			maps.Copy(plan, r.planTranslations())
 		case name == recipientLimitParameter && r.MembersSplitRecipients(originals):
 			// This key is present if preserving a header, such as Delivered-To,
-			// requires that Dovecot get one recipient per transaction. If the
-			// members split up the recipients, Postfix can send as many as a
-			// member accepts. Otherwise it must send one at a time.
+			// requires that Dovecot get one recipient per transaction.
 			plan[name] = memberMaxRecipients
 		case name == recipientLimitParameter:
 			plan[name] = "1"

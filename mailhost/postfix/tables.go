@@ -127,8 +127,7 @@ func (s *detector) listTableKeys(ctx context.Context) map[string]bool {
 }
 
 // inspectTables finds the routes to Dovecot in the tables listed in param,
-// which is one of tableParameters, and records them in s.tableRoutes. Problems
-// go to s.reject, which collects errors without stopping the detection.
+// which is one of tableParameters, and records them in s.tableRoutes.
 func (s *detector) inspectTables(ctx context.Context, param string) {
 	if s.all[param] == "" {
 		return
@@ -178,8 +177,7 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 	case kind == otherAgent, isOtherLMTP && !isOwn:
 		return
 	// The transport runs dovecot-lda through another program, such as a spam
-	// filter (wrappedAgent), or uses LMTP to reach something other than our
-	// Dovecot.
+	// filter, or uses LMTP to reach something other than our Dovecot.
 	case kind == wrappedAgent, isOtherLMTP:
 		s.reject("%s, which does not deliver directly to the local Dovecot; "+
 			"remove such entries and run filters as milters or content filters",
@@ -192,10 +190,8 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 		// (user@domain), and mailbox_transport_maps serves system users.
 		s.addSampleRecipient(param != "mailbox_transport_maps" /* isVirtual */)
 	case kind == lmtpAgent:
-		// Over LMTP, Postfix's address verification probes can ask Dovecot
-		// whether a user exists. The members accept any address, so have Plan
-		// give the probes the tables without translators. Postfix would
-		// otherwise accept mail for unknown users.
+		// Verification probes can ask Dovecot's LMTP whether a user exists, so
+		// they must bypass the translators (see verifyPrefix).
 		s.preserveVerification(param)
 	}
 

@@ -1,8 +1,6 @@
 // Package selftest checks that the mechanisms behind a failover work on the
-// local Dovecot. They depend on the hook (mailraft-hook), a program that
-// Dovecot runs before each login and delivery. It detects duplicates by their
-// stamp, the X-Mailraft-Id header. On a pair of servers, it also bumps UIDs: it
-// advances each folder's next IMAP UID so that none is reused after a failover.
+// local Dovecot. They depend on the hook, which detects duplicates by their
+// stamp and, on a pair of servers, bumps UIDs.
 //
 // [Run] lists the users, delivers a stamped message twice, and verifies that
 // only one copy was stored and, on a pair, that UIDs were bumped. Mail is still

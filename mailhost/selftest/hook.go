@@ -33,11 +33,10 @@ func (r *testRun) tryLoginHook(ctx context.Context) error {
 	// On a pair, the hook also bumps UIDs at login. This site has it do so
 	// without being root, so try that as the mail's owner.
 	owner := r.mailOwner()
-	// The hook records a mailbox's last bump in a marker file. Reading the
-	// marker of the model, who is a real user, checks that the hook can use the
-	// site's userdb, without changing a real mailbox. The test delivery has
-	// already bumped the fake user's mailbox, so its marker must be removed
-	// before it can be bumped again.
+	// Reading the marker of the model, who is a real user, checks that the hook
+	// can use the site's userdb, without changing a real mailbox. The test
+	// delivery has already bumped the fake user's mailbox, so its marker must
+	// be removed before it can be bumped again.
 	for _, step := range []struct {
 		home string
 		op   mailbox.Operation

@@ -89,8 +89,7 @@ func (r *testRun) lmtpCommands() []string {
 }
 
 // serviceEnv returns the environment that Dovecot's master process would use to
-// set the lmtp service's user and groups. r.User is the service's system user,
-// or empty for root.
+// set the lmtp service's user and groups.
 func (r *testRun) serviceEnv() []string {
 	env := []string{"PATH=/usr/bin:/bin", "RESTRICT_SETEXTRAGROUPS=" + strings.Join(r.ExtraGroups, ",")}
 	if r.User == "" {

@@ -88,8 +88,7 @@ func runOnce(ctx context.Context, s doveadm.Server) error {
 		return fmt.Errorf("self-test could not start LMTP: %w; create the lmtp service's user", err)
 	}
 
-	// Having no usable user is only a failure on a pair. ErrDomainStripped,
-	// which means that LMTP drops the domain and then can't find the user,
+	// Having no usable user is only a failure on a pair. ErrDomainStripped
 	// already describes its own fix.
 	err = r.chooseUser(ctx)
 	switch {
@@ -144,9 +143,9 @@ func (r *testRun) perform(ctx context.Context) error {
 		return r.explain("could not bump UIDs", log)
 	}
 
-	// The hook records each bump in a marker file. Run it as root to read the
-	// marker, where "2 done" means that every folder has been bumped to block 2.
-	// If the hook fails, we get its error output instead.
+	// Run the hook as root to read the marker, where "2 done" means that every
+	// folder has been bumped to block 2. If the hook fails, we get its error
+	// output instead.
 	if marker, _ := r.runHook(ctx, "" /* owner */, r.sandboxDir(), mailbox.OpMarker, r.fakeUser.name); !strings.Contains(marker, "2 done") {
 		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}

@@ -59,8 +59,8 @@ func (r *testRun) chooseUser(ctx context.Context) error {
 		forIMAP = forLMTP
 	}
 
-	// If the userdb has no uid, the mail belongs to LMTP's mail_uid setting
-	// (MailUID), or else to the user that the lmtp service runs as (User).
+	// If the userdb has no uid, the mail belongs to LMTP's mail_uid setting, or
+	// else to the user that the lmtp service runs as.
 	r.fakeUser = testUser{
 		name:         "mailraft-rehearsal",
 		model:        model,

@@ -14,11 +14,10 @@
 //
 // The link grants root access to the other server, so its key is derived from
 // the pair's shared secret (the doveadm password), which no cluster member
-// knows. We can't use the cluster's own TLS port, because the witness, a third
-// machine that must not have that access, holds the CA's key. Dovecot's TLS
-// won't do either: "ssl = no" disables it on every port, its certificates would
-// have to name the hosts' addresses, and doveadm has only one list of trusted
-// CAs.
+// knows. We can't use the cluster's own TLS port, because the witness, which
+// must not have that access, holds the CA's key. Dovecot's TLS won't do either:
+// "ssl = no" disables it on every port, its certificates would have to name the
+// hosts' addresses, and doveadm has only one list of trusted CAs.
 package sshlink
 
 import (

@@ -74,10 +74,9 @@ func (s Server) Serve(ctx context.Context) {
 	}
 }
 
-// listen starts accepting connections on the link's port, which is one above
-// the doveadm port in c.Port. The stop function closes the listener and all
-// connections, and waits for their subsystems to return. It's never nil, even
-// on error.
+// listen starts accepting connections on the link's port. The stop function
+// closes the listener and all connections, and waits for their subsystems to
+// return. It's never nil, even on error.
 func (s Server) listen(c Config) (stop func(), err error) {
 	key, err := deriveKey(c.Secret)
 	if err != nil {
@@ -150,14 +149,8 @@ func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 }
 
 // serveClient authenticates a client and serves its channels until the
-// connection closes or ctx is canceled. Both ends derive the same key from the
-// pair's secret, so key is both our host key and the only client key that we
-// accept.
-//
-// Two channel types are for port forwarding (see tunnel.go). A doveadmChannel
-// carries one connection to our doveadm port, and a remoteForwardChannel asks
-// us for a loopback port that leads to the client's doveadm port. Any other
-// type is a service name.
+// connection closes or ctx is canceled. key is both our host key and the only
+// client key that we accept.
 func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, doveadmPort Port) {
 	var subsystems sync.WaitGroup
 	defer subsystems.Wait()

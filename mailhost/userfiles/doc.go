@@ -1,9 +1,8 @@
 // Package userfiles reads and modifies a mail user's files directly, for
 // operations that doveadm has no command for. It manages the [Marker] that
-// records a UID bump, in which a mailbox's next IMAP UIDs are advanced so that
-// none is reused after a failover (marker.go). It also archives and deletes a
-// mailbox's [Storage] (storage.go) and edits a few of Dovecot's per-folder
-// files (folder.go).
+// records a UID bump (marker.go). It also archives and deletes a mailbox's
+// [Storage] (storage.go) and edits a few of Dovecot's per-folder files
+// (folder.go).
 //
 // The user controls these files and could replace any of them with a link, so
 // callers must run with only the owner's privileges (see package hook). This

@@ -15,13 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each time a server becomes the active one (an activation), it gets a new
-// block, a numbered range of IMAP UIDs. The first time a mailbox is used after
-// that, the server bumps all of its folders' next UIDs to that block or beyond,
-// so that no UID is reused after a failover.
-//
-// The marker file records that bump. It's kept in the home directory, so that
-// restoring a mailbox from a backup also restores its old marker.
+// The marker file records a mailbox's last UID bump (see package hook). It's
+// kept in the home directory, so that restoring a mailbox from a backup also
+// restores its old marker.
 
 // MarkerFile is the marker's filename within the home directory. The file's
 // modification time is the start of the last delivery.

@@ -16,8 +16,7 @@ import (
 )
 
 // Replication never deletes a mailbox outright. It archives the passive
-// (standby) server's copy by renaming its directories, and deletes the archives
-// later:
+// server's copy by renaming its directories, and deletes the archives later:
 //
 //	NAME.mailraft-TIME         a damaged mailbox, before it's copied afresh (Archive, Prune)
 //	NAME.mailraft-former-TIME  a removed user's mailbox (Retire, Erase)

@@ -24,9 +24,7 @@ func (w *Watchdog) checkDirectories(ctx context.Context, _ runInfo) (found []api
 	if err := cmp.Or(layout.CheckPermissions(), layout.CheckSecret()); err != nil {
 		found = newFinding(api.FindingPermissions, "%v", err)
 	}
-	// layout.StateDir is our subdirectory of state_dir. "state" just identifies
-	// this caller to readDisk. A disk that's merely low on space isn't
-	// reported.
+	// A disk that's merely low on space isn't reported.
 	if d, err := w.readDisk(ctx, "state", filepath.Dir(layout.StateDir)); err == nil {
 		if faults := d.findings(); hasKind(faults, api.FindingDiskUnusable) {
 			found = append(found, api.Finding{Kind: api.FindingStateDisk, Detail: faults[0].Detail})

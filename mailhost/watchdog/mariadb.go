@@ -12,9 +12,8 @@ import (
 
 const (
 	// outageIntervals is how long replication may be down before we report it,
-	// as a multiple of Watchdog.Interval (a minute by default). It must cover a
-	// restart of the other MariaDB, plus the minute between reconnection
-	// attempts.
+	// as a multiple of Watchdog.Interval. It must cover a restart of the other
+	// MariaDB, plus the minute between reconnection attempts.
 	outageIntervals       = 5
 	loginBackoffIntervals = 60 // intervals to wait after MariaDB denies our login, since it logs each attempt
 
@@ -56,10 +55,9 @@ func (c *replicationCheck) run(ctx context.Context, info runInfo) []api.Finding 
 	return found
 }
 
-// checkSources returns a finding if replication from any source (a server that
-// the local MariaDB replicates from) was stopped by an error, or has been down
-// for outageIntervals while the other server was up. It returns nil if it can't
-// query MariaDB.
+// checkSources returns a finding if replication from any source was stopped by
+// an error, or has been down for outageIntervals while the other server was up.
+// It returns nil if it can't query MariaDB.
 func (c *replicationCheck) checkSources(ctx context.Context, info runInfo) []api.Finding {
 	// Back off after a denied login, unless an admin has reloaded the service
 	// to run all checks now.

@@ -49,9 +49,6 @@ func (p *userProbe) checkMounts(ctx context.Context) error {
 	}
 	dir := p.state.StateDir
 
-	// await stops waiting at the timeout, even if the read is stuck on a failed
-	// disk. p.guard remembers the stuck read under the key DisksFile, so that
-	// we don't start another.
 	found, err := await(ctx, &p.guard, doveadm.DisksFile, func() (mountState, error) { return readMountState(doveadm.ReadDisks(dir)), nil })
 
 	p.mu.Lock()
@@ -65,8 +62,7 @@ func (p *userProbe) checkMounts(ctx context.Context) error {
 	return nil
 }
 
-// readMountState compares d, the replication service's record of where
-// mailboxes are stored, with what's mounted now. It can block on a failing
+// readMountState compares d with what's mounted now. It can block on a failing
 // disk.
 func readMountState(d doveadm.Disks) (s mountState) {
 	// d.Mounts counts the mailboxes under each mount point, other than / and

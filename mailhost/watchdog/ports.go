@@ -160,8 +160,7 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 // such as a firewall, so those faults are kept and changed to
 // FindingProxyMisleads.
 func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept []portFault) {
-	// Don't count the time during which the active server is reporting a
-	// problem with its Dovecot, or isn't reporting at all (IsActiveFaulty).
+	// Don't count the time during which the active server is faulty.
 	// c.failingSince stays cleared unless the loop finds a FindingDovecotPort
 	// fault.
 	since := c.failingSince
@@ -188,9 +187,9 @@ func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept 
 
 // dropExplained filters out faults whose cause is reported by another check. It
 // drops all of them if the local Dovecot's configuration is unreadable or has
-// lost our settings (FindingDovecotSettings), and the FindingDovecotPort ones
-// if it isn't running. The caller must therefore have removed any
-// FindingDovecotPort faults that concern the other server.
+// lost our settings, and the FindingDovecotPort ones if it isn't running. The
+// caller must therefore have removed any FindingDovecotPort faults that concern
+// the other server.
 func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []portFault {
 	if len(faults) == 0 || c.settings.verify(ctx) != nil {
 		return nil

@@ -21,8 +21,8 @@ const (
 	smtpPort = 25
 
 	// backlogIntervals is the age at which a queued message is overdue, as a
-	// multiple of Watchdog.Interval (a minute by default). It must allow for
-	// Postfix's first retry, which comes after five to ten minutes.
+	// multiple of Watchdog.Interval. It must allow for Postfix's first retry,
+	// which comes after five to ten minutes.
 	backlogIntervals = 10
 	minBacklog       = 2 // overdue messages needed for a finding
 
@@ -140,9 +140,6 @@ func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Find
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
-	// PostfixOriginals names the main.cf parameters that "mailraft host
-	// connect" redirected to the members. The LMTP listeners identify routes
-	// that lead straight to Dovecot.
 	if err := postfix.CheckConnected(ctx, c.PostfixOriginals, sample, dovecot.ReadLMTPListeners(ctx, c.Dovecot)); err != nil {
 		return newFinding(api.FindingPostfixBypass, "%s", firstLine(err))
 	}
@@ -150,8 +147,7 @@ func (c *postfixCheck) checkBypass(ctx context.Context, info runInfo) []api.Find
 }
 
 // checkFallback verifies that Postfix would use the other server's member if
-// the local one were down. It reports a fallback that points to this server's
-// own address, as happens when main.cf is copied from the other server.
+// the local one were down.
 func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Finding {
 	site, err := c.querySite(ctx)
 	if err != nil {
@@ -165,9 +161,8 @@ func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Findi
 
 // checkBacklog returns a finding if too many messages for Dovecot users are
 // overdue, along with Postfix's reason for deferring one of them, if any has
-// been tried. Mail for other recipients, or on hold, is never overdue. It also
-// records the size of the whole queue for the next report, or zero if it can't
-// be read.
+// been tried. It also records the size of the whole queue for the next report,
+// or zero if it can't be read.
 func (c *postfixCheck) checkBacklog(ctx context.Context, info runInfo) []api.Finding {
 	age := backlogIntervals * c.Interval
 	q, err := postfix.ReadQueue(ctx, c.listUsers(ctx, info.isAfterReload), time.Now().Add(-age))

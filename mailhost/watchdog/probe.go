@@ -317,10 +317,9 @@ func runAll[T, R any](items []T, try func(T) R) []R {
 	return results
 }
 
-// portsForThisRun returns half of ports, switching halves on each run, to reduce
-// the number of probes in the server's log. It returns all of them if there's
-// only one, on the first run, after a reload, and after a run that had
-// findings.
+// portsForThisRun returns half of ports, switching halves on each run, to
+// reduce the number of probes in the server's log. It returns all of them if
+// there's only one, or if the run is thorough.
 func portsForThisRun[T any](ports []T, info runInfo) (chosen []T) {
 	for i, port := range ports {
 		hasTurn := len(ports) == 1 || i%2 == info.previousRuns%2

@@ -27,14 +27,13 @@ import (
 
 const (
 	// settingsFile holds the digest of the last Dovecot configuration that
-	// passed verify. A digest is a hash of Dovecot's effective settings and the
-	// metadata of its configuration files.
+	// passed verify.
 	settingsFile = "settings.json"
 
 	// How often the expensive work is repeated, as multiples of
-	// Watchdog.Interval (a minute by default). recheckIntervals applies after a
-	// failed settings check or self-test, and while the servers differ. It's
-	// also the normal period for comparing the servers' files (files.go).
+	// Watchdog.Interval. recheckIntervals applies after a failed settings check
+	// or self-test, and while the servers differ. It's also the normal period
+	// for comparing the servers' files (files.go).
 	selfTestIntervals      = 24 * 60
 	comparisonIntervals    = 60
 	outdatedFilesIntervals = 10
@@ -159,9 +158,9 @@ func (w *Watchdog) checkOutdated(ctx context.Context, info runInfo) []api.Findin
 	return newFinding(api.FindingOutdated, "%s", strings.Join(old, ", "))
 }
 
-// selfTestCheck runs Watchdog.SelfTest, which tests delivery to a temporary
-// mailbox, at startup, whenever Dovecot's configuration changes, and daily.
-// Only run uses its fields, so they need no lock.
+// selfTestCheck runs Watchdog.SelfTest at startup, whenever Dovecot's
+// configuration changes, and daily. Only run uses its fields, so they need no
+// lock.
 type selfTestCheck struct {
 	*Watchdog
 	settings *settingsCheck

@@ -144,8 +144,7 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	}
 
 	// Lookups still succeed when the mail disk is missing, but users would see
-	// empty mailboxes. checkMounts only returns an error if that affects most
-	// of them.
+	// empty mailboxes.
 	if missing := p.checkMounts(ctx); missing != nil {
 		service, err = api.UsersFailed, missing
 	}
@@ -370,7 +369,7 @@ func (p *userProbe) listUsers(ctx context.Context) ([]string, error) {
 
 // runDoveadm runs doveadm and returns its output. It sets p.hasTimedOut and
 // returns errNoResponse if ctx is done first, or if an earlier call with the
-// same arguments is still hanging. p.guard keeps track of such calls.
+// same arguments is still hanging.
 func (p *userProbe) runDoveadm(ctx context.Context, args ...string) ([]byte, error) {
 	out, err := await(ctx, &p.guard, strings.Join(args, " "), func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
 	isInterrupted := err != nil && ctx.Err() != nil

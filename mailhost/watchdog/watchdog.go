@@ -27,8 +27,7 @@
 //     mailraft-host service is how an admin asks for every check to run now.
 //
 // A system call on a failed disk can block forever, so calls that might hang go
-// through await. It stops waiting when its context is done, and won't
-// start a call while an earlier one with the same key is still running.
+// through await.
 package watchdog
 
 import (
@@ -153,7 +152,7 @@ func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 
 // listChecks returns the checks that are enabled for this server. Each one is
 // given the kind of finding to report if it hangs, but may return other kinds
-// too. A slow check has a longer timeout and doesn't delay the first report.
+// too.
 func (w *Watchdog) listChecks() []*check {
 	// Other checks share settings for its cached view of Dovecot's configuration.
 	settings := &settingsCheck{Watchdog: w}
@@ -197,18 +196,14 @@ func (w *Watchdog) listChecks() []*check {
 }
 
 // reportLoop calls probeUsers and sends a report every reportInterval until ctx
-// is done. probeUsers looks up users, and also searches for missing mail disks,
-// updating w.mounts. A failed report is never resent, because a stale one could
-// trigger a failover.
+// is done. A failed report is never resent, because a stale one could trigger a
+// failover.
 func (w *Watchdog) reportLoop(ctx context.Context, probeUsers func(context.Context) (api.UserService, error)) {
 	// The loop below only reports a user failure once it has seen two in a row.
 	// Probe once up front, so that a failure that predates this process still
 	// makes it into the first report.
 	service, _ := probeUsers(ctx)
 	haveUsersFailed := service == api.UsersFailed
-	// Give the checks up to startupTimeout to pass or confirm a finding. A
-	// report without their findings would tell the members that every problem
-	// had been resolved.
 	w.awaitVerdicts(ctx)
 
 	ticker := time.NewTicker(reportInterval)

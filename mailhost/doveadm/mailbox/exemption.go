@@ -9,11 +9,9 @@ import (
 	"strings"
 )
 
-// When users move to the other server, mailraft's hook program normally
-// performs a UID bump on each mailbox's first use. It advances every folder's
-// next IMAP UID, so that UIDs assigned by the old server aren't reused. That
-// slows down the first login, and after a planned switchover it's often
-// unnecessary, because the new server already has every message.
+// The hook's UID bump slows down the first login, and after a planned
+// switchover it's often unnecessary, because the new server already has every
+// message.
 //
 // For such mailboxes, the replication service sends the newly active server an
 // exemption. The hook recomputes it from the mailbox and skips the bump if it

@@ -14,9 +14,6 @@ import (
 
 // This file defines Client and its folder commands. Folder names are always
 // passed after "--", because users can choose names that start with a dash.
-//
-// A command marked IsFrequent may use a pooled connection instead of starting a
-// process, so it must be short and safe to repeat.
 
 // Server runs a command on one Dovecot server and returns its output.
 // doveadm.Server.Execute and remote.Peer.Execute both have this signature.
@@ -189,8 +186,8 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 	add("--min-next-uid", change.MinUIDNext, change.MinUIDNext != 0)
 	add("--min-highest-modseq", change.MinHighestModSeq, change.MinHighestModSeq != 0)
 
-	// A UID bump, which raises the next UID after a failover, updates every
-	// folder and is safe to repeat, so it can use a pooled connection.
+	// A UID bump updates every folder and is safe to repeat, so it can use a
+	// pooled connection.
 	isUIDBump := change.MinUIDNext != 0
 	_, err := c.execute(ctx, doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isUIDBump})
 	return err

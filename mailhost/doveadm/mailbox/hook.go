@@ -16,15 +16,7 @@ import (
 // replication service must never change its own uid, so each method starts a
 // hook process to do the work.
 //
-// Dovecot also runs the hook, before each login and delivery, mainly to perform
-// UID bumps. These prevent IMAP UIDs from being reused after a failover. UIDs
-// are divided into numbered ranges called blocks, and each activation (a server
-// becoming the active one) gets a higher block. On a mailbox's first use in an
-// activation, the hook advances its next UIDs to that block, and records this
-// in a marker file in the user's home directory.
-//
-// A server's "role" tells the hook which block to bump mailboxes to, and
-// whether the server is closed to logins, as it is during a switchover.
+// See package hook for UID bumps, blocks, markers and roles.
 
 // Operation is the hook's first command-line argument. The values are sent to
 // the other server, which may run another release during an upgrade, so don't

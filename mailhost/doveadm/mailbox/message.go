@@ -107,9 +107,8 @@ func (c Client) HasStamp(ctx context.Context, q Query, id mail.ID) (bool, error)
 	// with a day's margin.
 	q = q.ReceivedSince(id.Time().Std().AddDate(0, 0, -1)).and("not", "keyword", mail.DuplicateKeyword)
 
-	// A stamp looks like "QUEUE-ID; activation=3". With FindsPrefix, uid is
-	// empty unless some message's value starts with the prefix, so only its
-	// first stamp can match.
+	// A stamp looks like "QUEUE-ID; activation=3". FindsPrefix only looks at
+	// the start of a value, so only a message's first stamp can match.
 	stamp := id.String() + ";"
 	uid, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(fields), Columns: fields, FindsPrefix: stamp})
 	if len(uid) == 0 {

@@ -60,8 +60,6 @@ func (c Client) Sync(ctx context.Context, opts SyncOptions) (state string, err e
 	add(opts.IsShort, "-l", "1")
 	add(!opts.IsShort, "-l", "30")
 
-	// UsesTunnel makes package remote append the destination, a tunnel to the
-	// other server.
 	out, err := c.execute(ctx, doveadm.Command{Name: "sync", Args: args, IsFrequent: opts.IsShort, UsesTunnel: true})
 	if doveadm.HasExitCode(err, doveadm.ExitIncomplete) {
 		return "", nil

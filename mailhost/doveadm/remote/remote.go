@@ -80,8 +80,7 @@ func addDestination(c doveadm.Command, addr string) doveadm.Command {
 }
 
 // Survey checks the other server's disks and returns a fingerprint for each
-// mailbox in r.Locations. A fingerprint is a hash that changes whenever Dovecot
-// modifies the mailbox.
+// mailbox in r.Locations.
 //
 // The helper remembers the last list of locations, so Survey sends it only if
 // it has changed. Calls must therefore not overlap, except for those that set
