@@ -11,10 +11,10 @@ import (
 func TestFenceWaitsForARouteWithTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if err := awaitRoute(t.Context(), "127.0.0.1"); err != nil {
-			t.Errorf("an address with a route gets %v", err)
+			t.Errorf("address with a route: got %v, want no error", err)
 		}
-		if err := awaitRoute(t.Context(), "fe80::1"); err == nil { // it lacks an interface
-			t.Error("an address without a route gets no error")
+		if err := awaitRoute(t.Context(), "fe80::1"); err == nil { // link-local address without an interface
+			t.Error("address without a route: got nil, want an error")
 		}
 	})
 }

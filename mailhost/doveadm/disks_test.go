@@ -42,21 +42,21 @@ func TestOnlyADiskAboveTheHomeIsReportedUnmounted(t *testing.T) {
 
 			linkDisk(t, disk)
 			if got := restartAndSurvey().Unmounted; len(got) > 0 {
-				t.Errorf("%q is missed while it is mounted", got)
+				t.Errorf("got unmounted disks %q while mounted, want none", got)
 			}
 
 			leaveOldCopy(t, disk, l)
 			got := restartAndSurvey()
 			if slices.Contains(got.Unmounted, disk) != c.isMissed {
-				t.Errorf("the missing disks are %q", got.Unmounted)
+				t.Errorf("got unmounted disks %q after unmounting", got.Unmounted)
 			}
 			if isOldCopySeen := got.Fingerprints[0] != 0; isOldCopySeen == c.isMissed {
-				t.Errorf("the fingerprint is %d", got.Fingerprints[0])
+				t.Errorf("got fingerprint %d, want zero only if the disk is reported missing", got.Fingerprints[0])
 			}
 
 			_ = os.Remove(filepath.Join(state, DisksFile))
 			if got := restartAndSurvey().Unmounted; len(got) > 0 {
-				t.Errorf("%q is missed after it was given up", got)
+				t.Errorf("got unmounted disks %q after deleting DisksFile, want none", got)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ func TestLoggedErrorFailsACommandOnAConnection(t *testing.T) {
 	} {
 		values, verdict, _ := strings.Cut(strings.TrimSuffix(c.reply, "\n"), "\n")
 		if o := parseResponse(Command{}, values, verdict, c.log); (o.Failure != "") != c.hasFailed || o.ExitCode != c.exitCode {
-			t.Errorf("%q with the log %q: %+v", c.reply, c.log, *o)
+			t.Errorf("reply %q, log %q: unexpected outcome %+v", c.reply, c.log, *o)
 		}
 	}
 }
@@ -32,7 +32,7 @@ func TestOnlyNonFoldersAreSkipped(t *testing.T) {
 	const unreadable = "\x04Mailbox Sent: Failed to lookup mailbox status: Permission denied\n"
 	for log, hasFailed := range map[string]bool{parent: false, parent + unreadable: true, "": true} {
 		if o := parseResponse(Command{SkipsNonFolders: true}, "a\t", "-NOTFOUND", log); (o.Failure != "") != hasFailed {
-			t.Errorf("with the log %q: %+v", log, *o)
+			t.Errorf("log %q: unexpected outcome %+v", log, *o)
 		}
 	}
 }
@@ -56,7 +56,7 @@ func TestSearcherUsesBoundedMemory(t *testing.T) {
 	s := &searcher{wanted: []byte("wanted")}
 	_, _ = s.Write(make([]byte, 1<<20))
 	if len(s.tail) > len(s.wanted)+maxDigits {
-		t.Errorf("it keeps %d bytes", len(s.tail))
+		t.Errorf("searcher retained %d bytes, want at most the search text plus maxDigits", len(s.tail))
 	}
 }
 
@@ -104,7 +104,7 @@ func TestOutputBeyondTheLimitIsDiscarded(t *testing.T) {
 		}
 	}
 	if string(w.text) != "abcab" {
-		t.Errorf("kept %q", w.text)
+		t.Errorf("got %q, want abcab", w.text)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestTableSizeIsLimitedByItsRows(t *testing.T) {
 		for isJSON, text := range map[bool]string{false: line, true: string(formatValues(line, columns))} {
 			w := &tableWriter{columns: columns, isJSON: isJSON}
 			if writeInParts(w, text, 8192); w.isTooLarge != c.isTooLarge || !w.isTooLarge && string(w.text) != text {
-				t.Errorf("%+v with JSON %t: too large is %t, and %d bytes are kept", c, isJSON, w.isTooLarge, len(w.text))
+				t.Errorf("%+v, JSON %t: got isTooLarge %t with %d bytes buffered", c, isJSON, w.isTooLarge, len(w.text))
 			}
 		}
 	}

@@ -49,7 +49,7 @@ func TestFingerprintCoversOtherUsersChanges(t *testing.T) {
 			must(os.MkdirAll(filepath.Join(root, c.changed), 0o700))
 			must(os.Chtimes(filepath.Join(root, c.changed), time.Time{}, time.Unix(1, 0)))
 			if after := survey(); (after != before) != c.isNoticed || after.IndexPart() != before.IndexPart() || after.IsDelivering() {
-				t.Errorf("the fingerprint went from %x to %x", before, after)
+				t.Errorf("unexpected fingerprints: %x before the change, %x after", before, after)
 			}
 		})
 	}
@@ -69,6 +69,6 @@ func TestLinkToASharedMaildirHasTheSameFingerprint(t *testing.T) {
 	s := Surveyor{StateDir: t.TempDir()}
 	got := s.Survey(SurveyRequest{Locations: []Location{{Mail: root, Index: root}, {Mail: link, Index: link}}, MayShare: true}).Fingerprints
 	if got[0] == 0 || got[0] != got[1] {
-		t.Errorf("the fingerprints are %x", got)
+		t.Errorf("got fingerprints %x, want two equal, nonzero values", got)
 	}
 }

@@ -44,7 +44,7 @@ func TestGoldenPlans(t *testing.T) {
 
 		h.Must(plan.setup.Remove())
 		if left := hosttest.Diff(before, h.DescribeFiles("/etc")); left != "" {
-			t.Errorf("the way back leaves:\n%s", left)
+			t.Errorf("Remove left changes behind:\n%s", left)
 		}
 		return result, nil
 	})
@@ -104,10 +104,10 @@ func TestDirectoryWithTheSocketOfAnotherProgramIsKept(t *testing.T) {
 	h.Must(plan.Apply(t.Context()))
 
 	if settings := h.DescribeFiles("/etc"); !strings.Contains(settings, "sieve_execute_socket_dir = filters") {
-		t.Errorf("the rules of the site cannot reach the socket:\n%s", settings)
+		t.Errorf("the site's socket directory was not kept:\n%s", settings)
 	}
 	if notes := strings.Join(plan.Notes, "\n"); !strings.Contains(notes, "it is created at boot") {
-		t.Errorf("no note names the need for the directory:\n%s", notes)
+		t.Errorf("no note says that the directory must be created at boot:\n%s", notes)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestReadableSecretIsReportedAndRepaired(t *testing.T) {
 	h.Must(err)
 	h.Must(plan.Apply(t.Context()))
 	if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 {
-		t.Errorf("after another setup, the secret has %v, %v", info.Mode(), err)
+		t.Errorf("secret after a second setup: got %v, %v; want mode 0600", info.Mode(), err)
 	}
 }
 
@@ -206,7 +206,7 @@ func TestSitesOwnReadableSecretIsReported(t *testing.T) {
 		plan, err := planPair(t, h)
 		h.Must(err)
 		if notes := strings.Join(plan.Notes, "\n"); strings.Contains(notes, "every account can read") != c.wantNote {
-			t.Errorf("%+v: got the notes %q", c, notes)
+			t.Errorf("%+v: got notes %q", c, notes)
 		}
 	}
 }
@@ -220,7 +220,7 @@ func TestRejectedSettingsAreUndone(t *testing.T) {
 	h.Outputs["doveconf -n"] = "exit status 89\n"
 	err = plan.Apply(t.Context())
 	if left := hosttest.Diff(before, h.DescribeFiles("/etc")); err == nil || left != "" {
-		t.Errorf("the setup returns %v, and leaves:\n%s", err, left)
+		t.Errorf("Apply returned %v and left these changes, want an error and none:\n%s", err, left)
 	}
 }
 

@@ -78,7 +78,7 @@ func TestStoragePluginsMustMatch(t *testing.T) {
 	// Replication would also compress the mail that LMTP had stored as it was.
 	err := parseLines("protocols = imap pop3; protocol !pop3 {; mail_plugins = zlib; }").checkStoragePlugins()
 	if err == nil || !strings.HasPrefix(err.Error(), "doveadm loads the zlib plugin but pop3") {
-		t.Errorf("POP3 is enabled and lacks the plugin: got %v", err)
+		t.Errorf("POP3 without the plugin: got %v, want a mismatch error", err)
 	}
 }
 
@@ -101,6 +101,6 @@ func TestPluginMonitorRunsDoveconfOnlyAfterAChange(t *testing.T) {
 	h.Outputs["doveconf -aP"] = "exit status 89\n"
 	h.Must(os.Chtimes(system.Path(hosttest.DovecotConfig), time.Time{}, time.Unix(1, 0)))
 	if r, err := m.Check(t.Context()); err == nil {
-		t.Errorf("doveconf fails, but the result is %+v", r)
+		t.Errorf("got %+v although doveconf failed, want an error", r)
 	}
 }

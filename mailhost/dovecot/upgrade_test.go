@@ -39,7 +39,7 @@ func TestOnlyAnUpgradeExcludesOurSettings(t *testing.T) {
 			text, err := system.ReadFile(hosttest.DovecotConfig)
 			h.Must(err)
 			if includePattern.Match(text) == c.isExcluded || !strings.Contains(string(text), "local.conf") {
-				t.Errorf("the main file is now:\n%s", text)
+				t.Errorf("unexpected main configuration file:\n%s", text)
 			}
 		})
 	}
@@ -55,6 +55,6 @@ func TestUpgradeRemovesOurRulesFromTheGlobalACL(t *testing.T) {
 	h.Must(err)
 	h.Must(plan.Apply(t.Context()))
 	if text, _ := system.ReadFile(path); string(text) != siteRule {
-		t.Errorf("the file is now:\n%s", text)
+		t.Errorf("unexpected file contents:\n%s", text)
 	}
 }

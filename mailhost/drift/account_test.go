@@ -17,7 +17,7 @@ var anna = accountTest{Account: Account{User: "anna", Password: "4711"}}
 func TestTryAccountRejectsWildcardsAndNewlines(t *testing.T) {
 	for _, name := range []string{"*", "ann?", "anna>\r\nDATA", "anna\n"} {
 		if _, err := tryAccount(t.Context(), Account{User: name}); err == nil || !strings.Contains(err.Error(), "not a valid username") {
-			t.Errorf("%q gives %v", name, err)
+			t.Errorf("%q: got %v, want an invalid username error", name, err)
 		}
 	}
 }
@@ -42,7 +42,7 @@ read -r password && echo "pass=$password" && echo "Debug: $password" >&2
 		t.Setenv("RESULT", code)
 		text, err := anna.logInToDovecot(t.Context())
 		if got := fmt.Sprint(text, " ", err); got != want {
-			t.Errorf("the exit code %s gives %q, want %q", code, got, want)
+			t.Errorf("exit code %s: got %q, want %q", code, got, want)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestSubmissionLoginFailsOnRejectionOrCrash(t *testing.T) {
 		{},
 	} {
 		if _, err := anna.logInAt(t.Context(), serveReplies(t, replies...)); err == nil {
-			t.Errorf("%q is no failure", replies)
+			t.Errorf("%q: login succeeded, want an error", replies)
 		}
 	}
 }

@@ -68,7 +68,7 @@ userdb lookup: user gone@example.org doesn't exist
 func (s site) takeInventory(t *testing.T, number int) *Inventory {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("starts the programs of Postfix many times")
+		t.Skip("runs Postfix programs many times")
 	}
 	if _, err := exec.LookPath("postconf"); err != nil {
 		t.Skip("Postfix is not installed") // "go test ./..." must work with Go alone; .ci/run installs Postfix
@@ -101,7 +101,7 @@ func writeFile(t *testing.T, path, text string) {
 	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	_ = os.Chtimes(path, time.Time{}, time.Unix(1, 0)) // Postfix waits for seconds if a file is new
+	_ = os.Chtimes(path, time.Time{}, time.Unix(1, 0)) // Postfix waits several seconds before reading a new file
 }
 
 func makeCertificate(t *testing.T, issuer string, names []string) string {
@@ -142,7 +142,7 @@ func TestHostSpecificSettingsAreIgnored(t *testing.T) {
 	}
 
 	if got := compareSites(t, first, second); len(got) > 0 {
-		t.Errorf("equal servers differ in:\n%s", strings.Join(got, "\n"))
+		t.Errorf("got differences between identical servers:\n%s", strings.Join(got, "\n"))
 	}
 }
 

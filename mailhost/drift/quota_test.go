@@ -37,7 +37,7 @@ func TestSampleHasAtMostTwentyUsers(t *testing.T) {
 		quotas[fmt.Sprint("user", i)] = fmt.Sprint(i, "G")
 	}
 	if got := chooseSample(storeUsers(quotas), storeUsers(quotas), nil); len(got) != 20 {
-		t.Errorf("the sample has %d users", len(got))
+		t.Errorf("got %d users in the sample, want 20", len(got))
 	}
 }
 
@@ -49,7 +49,7 @@ func TestLimitsLeaveOutNamesAndUsage(t *testing.T) {
 		`[]`: "unlimited",
 	} {
 		if got, err := formatLimits([]byte(out)); got != want {
-			t.Errorf("%s gives %q, %v; want %q", out, got, err, want)
+			t.Errorf("%s: got %q, %v; want %q", out, got, err, want)
 		}
 	}
 }

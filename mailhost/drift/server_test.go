@@ -100,7 +100,7 @@ func (s *testServer) expect(wantEqual bool, want ...string) {
 	s.t.Helper()
 	c, isEqual, err := s.Compare(s.t.Context(), s.peer)
 	if err != nil || isEqual != wantEqual || c.Count != len(want) || !slices.Equal(c.First, want) {
-		s.t.Fatalf("Compare returns %+v, %t, %v; want %q, %t", c, isEqual, err, want, wantEqual)
+		s.t.Fatalf("Compare = %+v, %t, %v; want %q, %t", c, isEqual, err, want, wantEqual)
 	}
 }
 
@@ -117,7 +117,7 @@ func TestDifferenceCountsWhenItIsSeenTwiceInARow(t *testing.T) {
 	a.set("4", nil)
 	a.expect(false)
 	a.expect(false, "limit")
-	b.expect(false, "limit") // otherwise its newer report would end the finding
+	b.expect(false, "limit") // otherwise b's newer report would clear the finding
 
 	b.set("4", nil)
 	b.expect(true)
@@ -166,7 +166,7 @@ func TestUnreadablePartOfThePeerIsAnError(t *testing.T) {
 	a, b, _ := startPair(t)
 	b.set("2", errors.New("no users"))
 	if _, _, err := a.Compare(t.Context(), a.peer); !errors.As(err, new(rpc.ServerError)) {
-		t.Errorf("Compare returns %v, want the error of the peer", err)
+		t.Errorf("got %v, want the peer's error", err)
 	}
 }
 
@@ -183,7 +183,7 @@ func TestUntrustedClientsCannotReadInventoryOrBlockThePeer(t *testing.T) {
 
 	end.Secret = "theirs"
 	if err := end.Call(t.Context(), a.peer.Addr, "Drift.TakeInventory", struct{}{}, new(Inventory)); !errors.Is(err, sshlink.ErrSecret) {
-		t.Errorf("a stranger gets %v, want %v", err, sshlink.ErrSecret)
+		t.Errorf("wrong secret: got %v, want %v", err, sshlink.ErrSecret)
 	}
 }
 
@@ -206,7 +206,7 @@ exit 67
 		t.Setenv("IS_DEAD", isDead)
 		in := &Inventory{Items: map[string]Item{}}
 		if err := in.readUsers(t.Context(), doveadm.Server{}); (err != nil) != wantsError {
-			t.Errorf("with IS_DEAD=%s, readUsers returns %v", isDead, err)
+			t.Errorf("IS_DEAD=%s: unexpected result from readUsers: %v", isDead, err)
 		}
 	}
 }

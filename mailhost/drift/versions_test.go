@@ -58,7 +58,7 @@ func TestMechanismsAreComparedBetweenVersions(t *testing.T) {
 		upgraded.addMechanisms(printed)
 
 		if got := diffInventories(old, upgraded, false); (len(got) > 0) != differs {
-			t.Errorf("%q gives %v", printed, got)
+			t.Errorf("%q: got differences %v", printed, got)
 		}
 	}
 }

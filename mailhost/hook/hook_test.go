@@ -25,7 +25,7 @@ func TestBumpUsesOwnBlockAtLeastHalfABlockAhead(t *testing.T) {
 	} {
 		change, err := planBump(mailbox.Folder{UIDNext: mailbox.Number(c.next)}, c.first)
 		if got := uint64(change.MinUIDNext); got != c.want*blockSize || err != nil {
-			t.Errorf("%+v: got the UID %d and %v", c, got, err)
+			t.Errorf("%+v: got UID %d, error %v", c, got, err)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func TestBumpFailsWhenUIDsAreExhausted(t *testing.T) {
 func TestStampOfADeliveryCanOnlyAdvanceTheBlockALittle(t *testing.T) {
 	for stamp, want := range map[string]uint64{"0": 5, "2": 5, "3": 7, "3; repeated": 7, "60000": 5, "-3": 5, "x": 5, "": 5} {
 		if got := chooseBlock(5, stamp); got != want {
-			t.Errorf("%q: got the block %d, want %d", stamp, got, want)
+			t.Errorf("%q: got block %d, want %d", stamp, got, want)
 		}
 	}
 }
@@ -68,14 +68,14 @@ func TestCorruptRemovalRecordIsAnError(t *testing.T) {
 	a := &account{request: newTestRequest(t), user: "ann"}
 	a.StateDir = t.TempDir()
 	if isRemoved, err := a.wasForRemovedUser(mail.ID{}); isRemoved || err != nil {
-		t.Errorf("without a record: got %t and %v", isRemoved, err)
+		t.Errorf("without a record: got %t, %v; want false, nil", isRemoved, err)
 	}
 
 	if err := a.recordRemoval(a.user, "garbage"); err != nil {
 		t.Fatal(err)
 	}
 	if isRemoved, err := a.wasForRemovedUser(mail.ID{}); isRemoved || err == nil {
-		t.Errorf("with a corrupt record: got %t and %v", isRemoved, err)
+		t.Errorf("with a corrupt record: got %t, %v; want false and an error", isRemoved, err)
 	}
 }
 
@@ -137,10 +137,10 @@ func TestOwnerCannotReadAFileOfRoot(t *testing.T) {
 	}
 
 	if err := (owner{uid: 4711, gid: 4711}).impersonate(read); !errors.Is(err, fs.ErrPermission) {
-		t.Errorf("as the owner: got %v", err)
+		t.Errorf("read as the owner: got %v, want a permission error", err)
 	}
 	if err := read(); err != nil {
-		t.Errorf("afterwards: got %v", err)
+		t.Errorf("read after impersonate returned: %v", err)
 	}
 }
 
@@ -150,17 +150,17 @@ func TestBumpWaitsWhileAllSlotsAreTaken(t *testing.T) {
 		s := r.openSlot(number)
 		defer s.release()
 		if !files.TryLock(s.file) {
-			t.Fatalf("the slot %d is not free", number)
+			t.Fatalf("cannot lock slot %d", number)
 		}
 	}
 
 	if _, isFree := r.tryAcquireSlot(); isFree {
-		t.Error("a slot is free")
+		t.Error("tryAcquireSlot succeeded with all slots taken")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if _, err := r.awaitSlot(ctx, forService); err == nil {
-		t.Error("the wait has ended with a slot")
+		t.Error("awaitSlot succeeded with all slots taken")
 	}
 }
 
@@ -183,7 +183,7 @@ func TestExemptionRequiresMatchingBlockUserAndCounters(t *testing.T) {
 		"an empty disk":              {user: "ann", block: 4},
 	} {
 		if got := r.isExempt(c.user, c.folders, c.block); got != c.want {
-			t.Errorf("%s: waived is %t", name, got)
+			t.Errorf("%s: isExempt = %t", name, got)
 		}
 	}
 }

@@ -73,7 +73,7 @@ func TestOwnQueueNeedsConfirmationOnlyOnce(t *testing.T) {
 	s.Outputs["postqueue -j"] = queuedMessage
 	s.options.Confirmations = []string{confirmMoreMail}
 	if text := s.joinError(t); !strings.Contains(text, "--confirm more-mail,own-queue") {
-		t.Errorf("the error doesn't name the consent:\n%s", text)
+		t.Errorf("the error doesn't suggest the --confirm values:\n%s", text)
 	}
 
 	s.options.Confirmations = []string{confirmOwnQueue}
@@ -92,6 +92,6 @@ func TestCloneIsNotActiveAfterAnInterruptedJoin(t *testing.T) {
 		t.Fatalf("got %v, want an interrupted join", err)
 	}
 	if _, err := hostconfig.IsActive(t.Context()); !errors.Is(err, hostconfig.ErrNotConnected) {
-		t.Errorf("the clone still asks about the original's copy: %v", err)
+		t.Errorf("IsActive on the clone: got %v, want ErrNotConnected", err)
 	}
 }

@@ -18,23 +18,23 @@ import (
 func TestDisconnectListsUnreplicatedDisabledAccounts(t *testing.T) {
 	passive := api.DatabaseCopy{Replication: &api.Replication{}}
 	if err := checkDisabledAccounts("DB1", passive); err != nil {
-		t.Errorf("a complete copy is refused: %v", err)
+		t.Errorf("complete copy: got %v, want no error", err)
 	}
 
 	passive.Replication.Exceptions = &api.Exceptions{Count: 1, Disabled: 1, Named: []api.Exception{{Mailbox: "carl", Disabled: true}}}
 	if err := checkDisabledAccounts("DB1", passive); err == nil || !strings.Contains(err.Error(), "carl") {
-		t.Errorf("want a refusal that names the account, got %v", err)
+		t.Errorf("got %v, want an error that names the account", err)
 	}
 }
 
 func TestDisconnectListsQuarantinedMail(t *testing.T) {
 	if err := checkQuarantine(nil); err != nil {
-		t.Errorf("a database without quarantined mail is refused: %v", err)
+		t.Errorf("no quarantined mail: got %v, want no error", err)
 	}
 
 	quarantine := &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "carl", Messages: 2}}}
 	if err := checkQuarantine(quarantine); err == nil || !strings.Contains(err.Error(), "carl") {
-		t.Errorf("want a refusal that names the mailbox, got %v", err)
+		t.Errorf("got %v, want an error that names the mailbox", err)
 	}
 }
 
@@ -50,7 +50,7 @@ func TestDisconnectFailsEarlyIfMailIsStuckInPostfix(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h.ctx = t.Context()
 			if err := h.drainPostfix(); err == nil || !strings.Contains(err.Error(), "Transfer the Postfix queue") {
-				t.Errorf("with mail in %s, want a refusal that names the remedy, got %v", queue, err)
+				t.Errorf("mail in %s: got %v, want an error that suggests a fix", queue, err)
 			}
 		})
 		if slices.Contains(s.Changes, "postfix stop") {

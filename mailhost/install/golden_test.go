@@ -74,7 +74,7 @@ func (s *testServer) expectNoChange(t *testing.T, command func() error) error {
 	before := s.describeSettings()
 	err := command()
 	if changed := hosttest.Diff(before, s.describeSettings()); changed != "" || len(s.Changes) > 0 {
-		t.Errorf("the command returns %v, but has run %q, and changed:\n%s", err, s.Changes, changed)
+		t.Errorf("want no changes, but the command returned %v, ran %q and changed:\n%s", err, s.Changes, changed)
 	}
 	return err
 }
@@ -138,7 +138,7 @@ func TestGoldenDisconnect(t *testing.T) {
 
 	s.Must(Disconnect(t.Context(), s.options))
 	if left := hosttest.Diff(original, s.DescribePostfix()); left != "" {
-		t.Errorf("Postfix keeps:\n%s", left)
+		t.Errorf("Disconnect left changes in Postfix:\n%s", left)
 	}
 	hosttest.Compare(t, "disconnect", s.describeRun()+s.DescribeFiles("/etc"))
 }
@@ -188,14 +188,14 @@ func TestSplitAtDeliveryKeepsOtherSettingsOfTheNextHops(t *testing.T) {
 	expectOrder := func(want string) {
 		t.Helper()
 		if changes := strings.Join(s.Changes, "\n"); !strings.Contains(changes, want) {
-			t.Errorf("no order has %s:\n%s", want, changes)
+			t.Errorf("no request contains %s:\n%s", want, changes)
 		}
 	}
 
 	s.Must(Connect(t.Context(), s.options))
 	expectOrder(`{"address":"lmtp://192.0.2.12:24","recipients_max":1,"messages_max":7}`)
 
-	// The stub applies no order, so the second one for the new address begins with the defaults.
+	// The stub doesn't apply requests, so the second one for the new address starts from the defaults.
 	s.member.Status.Members[1].State = api.MemberDown
 	s.Must(Replace(t.Context(), s.options, spareAddr))
 	expectOrder(`{"address":"lmtp://192.0.2.14:24","recipients_max":10,"messages_max":7}`)
@@ -226,7 +226,7 @@ func TestDiscardLeavesCurrentMailUnsent(t *testing.T) {
 	s.Must(TakeOverQueue(t.Context(), s.options))
 	for _, want := range []string{"Kept 1 message", "WILL BE SENT in about", holdCommand} {
 		if !strings.Contains(s.screen.String(), want) {
-			t.Errorf("the output lacks %q:\n%s", want, &s.screen)
+			t.Errorf("output doesn't contain %q:\n%s", want, &s.screen)
 		}
 	}
 
@@ -235,6 +235,6 @@ func TestDiscardLeavesCurrentMailUnsent(t *testing.T) {
 		t.Errorf("replacing the server: %v", err)
 	}
 	if _, err := system.ReadFile(set + "4C1B2DE52D"); err != nil {
-		t.Errorf("the message has left the mirror: %v", err)
+		t.Errorf("the message is no longer in the mirror: %v", err)
 	}
 }

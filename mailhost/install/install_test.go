@@ -24,7 +24,7 @@ func TestEachFailedPreflightCheckIsListedOnce(t *testing.T) {
 
 	const want = "3 preflight checks failed; no changes made:\n\n1. a\n\n2. b\n   more\n\n3. a because c"
 	if got.Error() != want {
-		t.Errorf("the failures are %q; want %q", got, want)
+		t.Errorf("got failures %q, want %q", got, want)
 	}
 }
 
@@ -33,10 +33,10 @@ func TestOnlyPublicAddressesNeedConfirmation(t *testing.T) {
 		"10.1.2.3": false, "172.31.0.1": false, "100.100.0.1": false, "fd00::1": false, "172.32.0.1": true, "2a00::1": true,
 	} {
 		if err := checkNetwork(nil, "10.0.0.1", addr); (err != nil) != isPublic {
-			t.Errorf("%s without consent: %v", addr, err)
+			t.Errorf("%s without confirmation: got %v", addr, err)
 		}
 		if err := checkNetwork([]string{confirmPlainText}, addr); err != nil {
-			t.Errorf("%s with consent: %v", addr, err)
+			t.Errorf("%s with confirmation: got %v, want no error", addr, err)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 	}}
 	h.memberConfig = &config.Draft{Values: config.Config{Hostname: "mbx1.example.org"}}
 	if forWitness := h.newInvitation("token", "10.0.0.1:8025"); forWitness.Pairing.Secret != "" {
-		t.Error("the witness gets the secret")
+		t.Error("the witness's invitation contains the secret")
 	}
 
 	got, err := parseInvitation(h.newServerInvitation("token", "10.0.0.1:8025").String())
@@ -59,7 +59,7 @@ func TestInvitationGivesTheOtherServerTheOtherRole(t *testing.T) {
 		Servers: hostconfig.Servers{second, first}, Pairing: hostconfig.Pairing{Secret: "secret"},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("the invitation is %#v, %v; want %#v", got, err, want)
+		t.Errorf("got %#v, %v; want %#v", got, err, want)
 	}
 }
 
@@ -70,7 +70,7 @@ func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
 			h := newStartingHost(t, api.Status{}, api.Status{Boundary: api.BoundaryInfo{ID: known}})
 
 			if err := h.checkMember(invitation{BoundaryID: "ours"}, "10.0.0.1"); (err != nil) != isRefused {
-				t.Errorf("the failure is %v; want one: %t", err, isRefused)
+				t.Errorf("got %v, want an error: %t", err, isRefused)
 			}
 		})
 	}
@@ -86,7 +86,7 @@ func TestRepeatedReplacementWaitsUntilTheLostMemberIsDown(t *testing.T) {
 	}
 
 	if lost, err := h.awaitOtherServer(); err != nil || lost.IsRunning() {
-		t.Errorf("the lost member is %s, %v; want it down", lost.State, err)
+		t.Errorf("got state %s, %v; want the lost member to be down", lost.State, err)
 	}
 }
 
@@ -99,7 +99,7 @@ func newStartingHost(t *testing.T, first, later api.Status) *host {
 		if hasAnswered.Swap(true) {
 			status = later
 		}
-		_ = json.NewEncoder(w).Encode(status) // the client reports a failure
+		_ = json.NewEncoder(w).Encode(status) // the client reports any failure
 	}))
 	t.Cleanup(member.Close)
 
@@ -114,7 +114,7 @@ func TestTruncatedTokenIsRejected(t *testing.T) {
 	token := invitation{Servers: make(hostconfig.Servers, 2)}.String()
 	for end := range len(token) {
 		if _, err := parseInvitation(token[:end]); err == nil {
-			t.Errorf("%q is accepted", token[:end])
+			t.Errorf("truncated token %q was accepted", token[:end])
 		}
 	}
 }

@@ -43,7 +43,7 @@ func runForJSON[T any](t *testing.T, s *testServer, command func(Options) error)
 		return nil
 	}
 	if err := command(o); err != nil || len(results) != 1 {
-		t.Fatalf("got %v and the results %+v", err, results)
+		t.Fatalf("got error %v, results %+v; want one result", err, results)
 	}
 	return results[0]
 }

@@ -16,7 +16,7 @@ func addServices(t *testing.T, lines string) {
 	if err := os.WriteFile(path, []byte(masterFile+lines), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	_ = os.Chtimes(path, time.Time{}, time.Unix(1, 0)) // Postfix waits for seconds if a file is new
+	_ = os.Chtimes(path, time.Time{}, time.Unix(1, 0)) // Postfix waits several seconds before reading a new file
 }
 
 func TestOnlyPublicListenersAreListed(t *testing.T) {
@@ -37,7 +37,7 @@ func TestOnlyPublicListenersAreListed(t *testing.T) {
 		"inet_interfaces = 127.0.0.1, 192.0.2.1": at("192.0.2.1"),
 		"inet_interfaces = loopback-only":        {own},
 	} {
-		useConfig(t, text+"\nmynetworks = 127.0.0.1\n") // its default needs addresses that this host has
+		useConfig(t, text+"\nmynetworks = 127.0.0.1\n") // the default depends on this host's addresses
 		addServices(t, services)
 		if got, err := ListPublicListeners(t.Context()); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%s: got %v, %v; want %v", text, got, err, want)
@@ -99,7 +99,7 @@ func TestEachBypassIsFound(t *testing.T) {
 	}
 	addServices(t, transportEntry+"\n")
 	if got := check(); !strings.Contains(got, "bounce listener") {
-		t.Errorf("without the listener for bounces: got %q", got)
+		t.Errorf("without the bounce listener: got %q", got)
 	}
 }
 

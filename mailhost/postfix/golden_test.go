@@ -21,7 +21,7 @@ func TestGoldenPlans(t *testing.T) {
 			return "", err
 		}
 		if CheckConnected(ctx, ways.Originals, users, recordedListeners) == nil {
-			t.Error("Postfix counts as connected before it is")
+			t.Error("CheckConnected succeeded before Connect")
 		}
 
 		h.Must(ways.Connect(ctx, ways.Plan(ways.Originals, members)))
@@ -38,7 +38,7 @@ func TestGoldenPlans(t *testing.T) {
 
 		h.Must(errors.Join(Disconnect(ctx, ways.Originals), RemoveBounceListener(ctx)))
 		if left := hosttest.Diff(before, h.DescribePostfix()); left != "" {
-			t.Errorf("the way back leaves:\n%s", left)
+			t.Errorf("Disconnect left changes behind:\n%s", left)
 		}
 		return result, nil
 	})

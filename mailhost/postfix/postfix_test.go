@@ -26,7 +26,7 @@ dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipi
 func useConfig(t *testing.T, text string) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("starts the programs of Postfix many times")
+		t.Skip("runs Postfix programs many times")
 	}
 	if _, err := exec.LookPath("postconf"); err != nil {
 		t.Skip("Postfix is not installed") // "go test ./..." must work with Go alone; .ci/run installs Postfix
@@ -36,7 +36,7 @@ func useConfig(t *testing.T, text string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		_ = os.Chtimes(filepath.Join(dir, name), time.Time{}, time.Unix(1, 0)) // Postfix waits for seconds if a file is new
+		_ = os.Chtimes(filepath.Join(dir, name), time.Time{}, time.Unix(1, 0)) // Postfix waits several seconds before reading a new file
 	}
 	t.Setenv("MAIL_CONFIG", dir)
 }
@@ -95,14 +95,14 @@ func TestDisconnectRestoresValuesAndDefaultsAfterTwoRuns(t *testing.T) {
 	connect(t, old, "mailraft:[127.0.0.1]:2525, [192.0.2.99]:2525")
 	connect(t, old, members)
 	if all, _ := readPostconf(t.Context(), "-x"); strings.Contains(fmt.Sprint(all), "192.0.2.99") {
-		t.Error("the former address is left")
+		t.Error("the old address is still configured")
 	}
 
 	if err := Disconnect(t.Context(), old); err != nil {
 		t.Fatal(err)
 	}
 	if after, _ := readPostconf(t.Context(), "-n"); !maps.Equal(after, before) {
-		t.Errorf("the settings are %q, but were %q", after, before)
+		t.Errorf("got settings %q, want %q", after, before)
 	}
 }
 
@@ -162,7 +162,7 @@ func TestRecipientProbesStillGoToDovecot(t *testing.T) {
 		connect(t, old, members)
 
 		if all, _ := readPostconf(t.Context(), "-x"); all[verifyPrefix+name] != value {
-			t.Errorf("the probes use %q for %s, want %q", all[verifyPrefix+name], name, value)
+			t.Errorf("verification probes use %q for %s, want %q", all[verifyPrefix+name], name, value)
 		}
 	}
 }
@@ -173,7 +173,7 @@ func TestProbesDoNotFollowAReferenceToTheMembers(t *testing.T) {
 	connect(t, Settings{}, members)
 
 	if all, _ := readPostconf(t.Context(), "-x"); all["address_verify_relay_transport"] != lmtp {
-		t.Errorf("the probes use %q, want %q", all["address_verify_relay_transport"], lmtp)
+		t.Errorf("verification probes use %q, want %q", all["address_verify_relay_transport"], lmtp)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestHeloTimeoutIsShortUnlessThereIsAFilter(t *testing.T) {
 		connect(t, old, members)
 
 		if entry, _ := program.Run(t.Context(), "", "postconf", "-M", "mailraft/unix"); strings.Contains(entry, shortHeloTimeout) != isImpatient {
-			t.Errorf("with %s, the service is %s", transport, entry)
+			t.Errorf("%s: wrong HELO timeout in master.cf entry %s", transport, entry)
 		}
 	}
 }

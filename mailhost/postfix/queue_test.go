@@ -17,10 +17,10 @@ func TestMessageStaysStuckDuringALongAttempt(t *testing.T) {
 		h.Must(err)
 
 		if queued != 2 {
-			t.Errorf("call %d finds %d messages, want 2", i, queued)
+			t.Errorf("call %d: got %d messages, want 2", i, queued)
 		}
 		if want := []int{0, 0, 0, 1}[i]; stuck != want {
-			t.Errorf("call %d finds %d stuck messages, want %d", i, stuck, want)
+			t.Errorf("call %d: got %d stuck messages, want %d", i, stuck, want)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func TestClientRejectsAServerWithAnotherKey(t *testing.T) {
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewServerConn(server, impostor) }()
 	if _, _, err := clientHandshake(client, own); !errors.Is(err, ErrSecret) {
-		t.Errorf("the handshake returns %v, want %v", err, ErrSecret)
+		t.Errorf("got %v, want %v", err, ErrSecret)
 	}
 }
 
@@ -56,12 +56,12 @@ func TestServerRejectsAClientWithAnotherKey(t *testing.T) {
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewClientConn(client, "", impostor) }()
 	if _, _, err := serverHandshake(server, own); err == nil {
-		t.Error("the server accepts the client")
+		t.Error("the server accepted the client")
 	}
 }
 
 func TestEmptySecretGivesNoKey(t *testing.T) {
 	if _, err := deriveKey(""); !errors.Is(err, ErrSecret) {
-		t.Errorf("deriveKey returns %v, want %v", err, ErrSecret)
+		t.Errorf("deriveKey: got %v, want %v", err, ErrSecret)
 	}
 }

@@ -34,7 +34,7 @@ func TestLinkWaitsForItsPortAndReloadsTheSecret(t *testing.T) {
 	read := func(context.Context) (Config, error) { return <-settings, nil }
 	go Server{Logger: hclog.NewNullLogger(), ReadConfig: read, Methods: methods}.Serve(t.Context())
 
-	// The second reading begins only after the first one has had its effect.
+	// The server only reads its configuration again after applying the previous one.
 	use := func(l Config) {
 		settings <- l
 		settings <- l
@@ -45,12 +45,12 @@ func TestLinkWaitsForItsPortAndReloadsTheSecret(t *testing.T) {
 	squatter.Close()
 	use(old)
 	if err := call(old); err != nil {
-		t.Errorf("after the port has become free: %v", err)
+		t.Errorf("call after the port was freed: %v", err)
 	}
 
 	use(changed)
 	if withNew, withOld := call(changed), call(old); withNew != nil || !errors.Is(withOld, ErrSecret) {
-		t.Errorf("the new secret gets %v, and the old one %v", withNew, withOld)
+		t.Errorf("got %v with the new secret and %v with the old one, want nil and ErrSecret", withNew, withOld)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestLinkRespondsOnlyOnDovecotsAddresses(t *testing.T) {
 
 		conn, err := c.Dial(t.Context(), "127.0.0.1")
 		if (err == nil) != want {
-			t.Errorf("with listen = %s, a client on loopback gets %v", addresses, err)
+			t.Errorf("listen = %s: unexpected result for a loopback client: %v", addresses, err)
 		}
 		if err == nil {
 			conn.Close()

@@ -26,6 +26,6 @@ func TestBufferKeepsStateInMemoryWhileTheDiskIsFull(t *testing.T) {
 
 	b.Disk = dir
 	if err := b.Flush(); err != nil || Load[int](dir, "state") != 2 {
-		t.Errorf("the state was not saved once there was room: %v", err)
+		t.Errorf("Flush didn't save the state once space was available: %v", err)
 	}
 }

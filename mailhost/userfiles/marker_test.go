@@ -30,7 +30,7 @@ func TestOnlyAFinishedBumpCoversABlock(t *testing.T) {
 func TestLinkInThePlaceOfTheMarkerCountsAsMissing(t *testing.T) {
 	tr := newTree(t, "secret", MarkerFile+" -> secret")
 	if _, err := ReadMarker(tr.root); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want fs.ErrNotExist", err)
 	}
 }
 
@@ -39,7 +39,7 @@ func TestPipeInThePlaceOfTheMarkerCountsAsMissing(t *testing.T) {
 	tr := newTree(t)
 	tr.must(syscall.Mkfifo(tr.path(MarkerFile), 0o600))
 	if _, err := ReadMarker(tr.root); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want fs.ErrNotExist", err)
 	}
 }
 
@@ -47,7 +47,7 @@ func TestMarkerIsNotWrittenThroughALink(t *testing.T) {
 	tr := newTree(t, "precious", MarkerFile+" -> precious", MarkerFile+".new -> precious")
 	tr.must(WriteMarker(tr.root, Marker{Block: 4, State: Done}))
 	if text, _ := os.ReadFile(tr.path("precious")); string(text) != "text" {
-		t.Errorf("the target has %q", text)
+		t.Errorf("the link's target was overwritten with %q", text)
 	}
 }
 
@@ -55,13 +55,13 @@ func TestOnlyADeliverySetsTheTimeOfTheMarker(t *testing.T) {
 	tr := newTree(t)
 	tr.must(WriteMarker(tr.root, Marker{Block: 4, State: Done}))
 	if got := LastDelivery(tr.root); !got.IsZero() {
-		t.Errorf("a claim counts as a delivery at %v", got)
+		t.Errorf("got last delivery %v after a UID bump, want none", got)
 	}
 
 	tr.must(TouchMarker(tr.root))
 	want := LastDelivery(tr.root)
 	tr.must(WriteMarker(tr.root, Marker{Block: 6, State: Done}))
 	if got := LastDelivery(tr.root); got.IsZero() || !got.Equal(want) {
-		t.Errorf("after the next claim, the delivery was at %v, want %v", got, want)
+		t.Errorf("got last delivery %v after another UID bump, want %v", got, want)
 	}
 }

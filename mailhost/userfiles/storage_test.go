@@ -71,7 +71,7 @@ func (tr tree) expect(want ...string) {
 
 	slices.Sort(got)
 	if want = slices.Sorted(slices.Values(want)); !slices.Equal(got, want) {
-		tr.t.Errorf("got the files\n%q, want\n%q", got, want)
+		tr.t.Errorf("got files\n%q, want\n%q", got, want)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestArchiveRenamesEachDirectoryOnce(t *testing.T) {
 
 		const suffix = ".mailraft-1800000000"
 		if len(archives) != 2 || !slices.Contains(archives, tr.path(user+"/Maildir"+suffix)) {
-			t.Errorf("the archives are %q", archives)
+			t.Errorf("got archives %q, want two, including the Maildir's", archives)
 		}
 		tr.expect(user+"/Maildir"+suffix+"/cur/1", user+"/Maildir"+suffix+"/control/uidlist", "index/"+user+suffix+"/.INBOX/index",
 			user+"/main.sieve", "b/Maildir/2")
@@ -130,7 +130,7 @@ func TestArchiveKeepsALinkedMaildirOnItsDisk(t *testing.T) {
 	tr.must(err)
 	tr.expect("disk/ann.mailraft-1800000000/cur/1", "ann/Maildir", "ann/index")
 	if info, err := os.Stat(tr.path("ann/Maildir")); err != nil || info.Mode() != mode {
-		t.Errorf("the link leads to %v: %v", info, err)
+		t.Errorf("link target: got %v, %v; want the original mode", info, err)
 	}
 
 	tr.must(storage.Prune(now.Add(archiveRetention)))
@@ -141,7 +141,7 @@ func TestArchiveOverwritesNoArchiveOfTheSameSecond(t *testing.T) {
 	files := []string{"ann/Maildir/cur/1", "ann/Maildir.mailraft-1800000000/cur/2"}
 	tr := newTree(t, files...)
 	if _, err := tr.storage("ann", "ann/Maildir").Archive(now); err == nil {
-		t.Error("no error")
+		t.Error("Archive succeeded, want an error")
 	}
 	tr.expect(files...)
 }
@@ -205,7 +205,7 @@ func TestRetireRenamesTheMailAndTheScripts(t *testing.T) {
 	tr.must(err)
 
 	if want := tr.path("ann/Maildir" + former); archive != want {
-		t.Errorf("got the archive %s, want %s", archive, want)
+		t.Errorf("got archive %s, want %s", archive, want)
 	}
 	tr.expect("ann/Maildir"+former+"/cur/1", "ann/mailraft-removed"+former+"/cur/2", "ann/sieve/a b.sieve"+former,
 		"ann/.dovecot.sieve"+former, "ann/.dovecot.svbin"+former, "ann/notes.txt", "bob/own.sieve", "ann/link")
@@ -240,7 +240,7 @@ func TestEraseDoesNotWaitForAPipeInThePlaceOfTheHome(t *testing.T) {
 	tr := newTree(t)
 	tr.must(syscall.Mkfifo(tr.path("ann"), 0o600))
 	if err := tr.storage("ann", "ann/Maildir").Erase(stamp, now); !errors.Is(err, syscall.ENOTDIR) {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want ENOTDIR", err)
 	}
 }
 

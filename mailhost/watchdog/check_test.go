@@ -54,11 +54,11 @@ func TestOnlyPersistentProblemsAreReported(t *testing.T) {
 		expect(t, "after the restart", watchReports(w, 5*time.Minute), "", "")
 
 		isBroken.Store(true)
-		expect(t, "a lasting fault", watchReports(w, 90*time.Second), api.FindingPostfixDown, "refused")
+		expect(t, "a persistent failure", watchReports(w, 90*time.Second), api.FindingPostfixDown, "refused")
 
 		isBroken.Store(false)
 		watchReports(w, 25*time.Second)
-		expect(t, "after the remedy", w.buildReport().Findings, "", "")
+		expect(t, "after the fix", w.buildReport().Findings, "", "")
 	})
 }
 
@@ -72,14 +72,14 @@ func TestHangingCheckIsAFindingAndIsNotStartedAgain(t *testing.T) {
 			return nil
 		})
 
-		expect(t, "it hangs", watchReports(w, 170*time.Second), api.FindingPostfixDown, "check timed out")
+		expect(t, "the check hangs", watchReports(w, 170*time.Second), api.FindingPostfixDown, "check timed out")
 		if runs.Load() != 1 {
-			t.Errorf("%d runs hang", runs.Load())
+			t.Errorf("got %d runs of the hung check, want 1", runs.Load())
 		}
 
 		close(disk)
 		watchReports(w, time.Minute)
-		expect(t, "it has returned", w.buildReport().Findings, "", "")
+		expect(t, "the check has returned", w.buildReport().Findings, "", "")
 	})
 }
 
@@ -134,7 +134,7 @@ func TestFirstReportAfterARestartIncludesPersistentProblems(t *testing.T) {
 
 		expect(t, "the first report", first.Findings, api.FindingPostfixDown, "refused")
 		if first.Users != api.UsersFailed {
-			t.Errorf("users are %q", first.Users)
+			t.Errorf("got Users %q, want UsersFailed", first.Users)
 		}
 	})
 }
@@ -153,14 +153,14 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 		w, c := startCheck(t, (&comparisonCheck{Watchdog: comparer}).run)
 
 		if watchReports(w, 90*time.Minute); runs.Load() != 2 {
-			t.Errorf("equal servers were compared %d times in 90 minutes", runs.Load())
+			t.Errorf("got %d comparisons of identical servers in 90 minutes, want 2", runs.Load())
 		}
 
 		isBroken.Store(true)
 		c.rerunAfterReload()
 		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no response")
 		if runs.Load() != 15 {
-			t.Errorf("%d comparisons; want 2, and then one, its confirmation, and a retry each minute", runs.Load())
+			t.Errorf("got %d comparisons, want 15: the earlier 2, a failure, its confirmation, and one retry a minute", runs.Load())
 		}
 	})
 }
@@ -169,7 +169,7 @@ func TestEachPortGetsItsTurn(t *testing.T) {
 	ports := []int{25, 587, 465}
 	tried := slices.Concat(portsForThisRun(ports, runInfo{previousRuns: 1}), portsForThisRun(ports, runInfo{previousRuns: 2}))
 	if !slices.Equal(tried, []int{587, 25, 465}) || len(portsForThisRun(ports, runInfo{previousRuns: 1, hadFindings: true})) != len(ports) {
-		t.Errorf("two turns try %v, or a suspicion does not try all", tried)
+		t.Errorf("two runs probed %v; want each port once, and all ports after a finding", tried)
 	}
 }
 

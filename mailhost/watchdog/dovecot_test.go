@@ -20,7 +20,7 @@ func expect(t *testing.T, situation string, found []api.Finding, kind api.Findin
 	found = mergeKinds(found)
 	isExpected := len(found) == 1 && found[0].Kind == kind && strings.Contains(found[0].Detail, text)
 	if kind == "" && len(found) > 0 || kind != "" && !isExpected {
-		t.Errorf("%s: found %v; want %q with %q", situation, found, kind, text)
+		t.Errorf("%s: got %v, want %q with %q", situation, found, kind, text)
 	}
 }
 
@@ -36,7 +36,7 @@ func TestEachPortProblemIdentifiesTheProgramResponsible(t *testing.T) {
 	stop := s.startProxy("127.0.0.2", dovecot.MovedPortOffset)
 	expect(t, "HAProxy leads to another Dovecot", try(), api.FindingProxyMisleads, "127.0.0.2 instead of 127.0.0.1")
 	site.ActiveAddr = ""
-	expect(t, "the users move", try(), "", "")
+	expect(t, "during a switchover", try(), "", "")
 	site.ActiveAddr = site.OwnAddr
 	stop()
 
@@ -45,7 +45,7 @@ func TestEachPortProblemIdentifiesTheProgramResponsible(t *testing.T) {
 	stop()
 
 	s.startProxy("127.0.0.1", dovecot.MovedPortOffset)
-	expect(t, "all works", try(), "", "")
+	expect(t, "everything works", try(), "", "")
 
 	must(t, os.Rename(s.ProxySocket, s.ProxySocket+".away"))
 	expect(t, "another program has the ports", try(), api.FindingProxyDown, "a program other than")
@@ -58,7 +58,7 @@ func TestEachPortProblemIdentifiesTheProgramResponsible(t *testing.T) {
 	eventually(t, "each port shows the new certificate", func() bool { return strings.Contains(fmt.Sprint(try()), allPorts) })
 
 	site.OwnAddr = "127.0.0.2"
-	expect(t, "the certificate of the other server", try(), "", "")
+	expect(t, "the other server's certificate", try(), "", "")
 	expect(t, "the passive Dovecot", c.checkPassiveDovecot(t.Context(), runInfo{}), api.FindingCertificateExpiring, allPorts)
 
 	site.OwnAddr = site.ActiveAddr
@@ -82,7 +82,7 @@ func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {
 	expect(t, "after the setup", try(), "", "")
 
 	c.failure, c.checkedAt = errNoResponse, time.Now().Add(-time.Hour)
-	expect(t, "long after a passing failure", c.run(t.Context(), runInfo{hasConfirmedFinding: true}), "", "")
+	expect(t, "long after a temporary failure", c.run(t.Context(), runInfo{hasConfirmedFinding: true}), "", "")
 
 	s.write(ours, "# Another version has written this.\n"+s.read(ours))
 	s.write(main, original+"# a comment\nmail_max_userip_connections = 20\n")
@@ -96,7 +96,7 @@ func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {
 		s.write(main, text)
 		expect(t, want, try(), api.FindingDovecotSettings, want)
 		s.setUp()
-		expect(t, "the remedy for "+want, try(), "", "")
+		expect(t, "after the fix for "+want, try(), "", "")
 
 		s.write(main, original)
 		s.setUp()
@@ -104,7 +104,7 @@ func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {
 
 	s.write(main, original+"hunter2 hunter2\n")
 	if found := try(); len(found) != 1 || strings.Contains(found[0].Detail, "hunter2") {
-		t.Errorf("an invalid line gives %v", found)
+		t.Errorf("invalid line: got %v, want one finding that doesn't quote it", found)
 	}
 }
 
@@ -119,20 +119,20 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 		})
 	}
 
-	reach("all works", api.UsersServed)
+	reach("everything works", api.UsersServed)
 	log := s.read("log")
-	reach("all still works", api.UsersServed)
+	reach("everything still works", api.UsersServed)
 	if _, err := os.Stat(filepath.Join(s.dir, "home")); err == nil || s.read("log") != log {
-		t.Errorf("the lookups have left traces:\n%s", s.read("log"))
+		t.Errorf("the lookups created a home directory or wrote to the log:\n%s", s.read("log"))
 	}
 	if want := filepath.Join(s.dir, "home/anna/Maildir"); len(s.mailDirs) != 2 || s.mailDirs[0] != want {
-		t.Errorf("the mail is in %v; want %s first", s.mailDirs, want)
+		t.Errorf("got mail directories %v, want %s first", s.mailDirs, want)
 	}
 
 	config := s.read("etc/dovecot.conf")
 	s.write("etc/dovecot.conf", config+"nonsense\n")
 	if got, err := p.run(t.Context()); got == api.UsersFailed {
-		t.Errorf("an edit that Dovecot has not read lets users fail: %v", err)
+		t.Errorf("got UsersFailed after an edit that Dovecot hasn't loaded: %v", err)
 	}
 	s.write("etc/dovecot.conf", config)
 
@@ -165,10 +165,10 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 		t.Helper()
 		runs = 0
 		if found := c.run(t.Context(), why); runs != want || (len(found) > 0) != (failure != nil) {
-			t.Errorf("%s: %d rehearsals with the findings %v; want %d", situation, runs, found, want)
+			t.Errorf("%s: got %d self-tests with findings %v, want %d", situation, runs, found, want)
 		}
 		if s.nextReport.HasPassedSelfTest != (failure == nil) {
-			t.Errorf("%s: the report says passed = %t", situation, s.nextReport.HasPassedSelfTest)
+			t.Errorf("%s: got HasPassedSelfTest = %t", situation, s.nextReport.HasPassedSelfTest)
 		}
 	}
 
@@ -178,7 +178,7 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 
 	failure = errNoResponse
 	must(t, os.Chmod(s.Dovecot.Config, 0o600))
-	expectRuns("another mode of a file", runInfo{previousRuns: 1}, 1)
+	expectRuns("a file's mode changed", runInfo{previousRuns: 1}, 1)
 	expectRuns("the confirmation", runInfo{previousRuns: 2}, 1)
 	expectRuns("soon after the confirmation", runInfo{previousRuns: 3, hasConfirmedFinding: true}, 0)
 	c = start()
@@ -189,7 +189,7 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 
 	c, failure, s.nextReport.HasPassedSelfTest = start(), dovecot.ErrSelfTestSkipped, false
 	if found := c.run(t.Context(), runInfo{}); len(found) > 0 || s.nextReport.HasPassedSelfTest {
-		t.Errorf("a skipped test gives the findings %v, and passed = %t", found, s.nextReport.HasPassedSelfTest)
+		t.Errorf("skipped test: got findings %v, passed = %t; want none, false", found, s.nextReport.HasPassedSelfTest)
 	}
 	failure = nil
 	expectRuns("the run after a skipped test", runInfo{previousRuns: 1}, 1)
@@ -201,7 +201,7 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	if found := s.checkDirectories(t.Context(), runInfo{}); len(found) > 0 {
-		t.Fatalf("a fresh setup has the findings %v", found)
+		t.Fatalf("fresh setup: got findings %v, want none", found)
 	}
 
 	secret := filepath.Join(s.Dovecot.OwnDir(), "secret.conf")
@@ -212,5 +212,5 @@ func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {
 
 	must(t, os.Chmod(s.Dovecot.OwnDir(), 0o777))
 	expect(t, "a writable directory", s.checkDirectories(t.Context(), runInfo{}), api.FindingPermissions, s.Dovecot.OwnDir())
-	must(t, dovecot.CheckSetup(t.Context(), s.Dovecot)) // an error here would impair the standby
+	must(t, dovecot.CheckSetup(t.Context(), s.Dovecot)) // an error here would mark the passive server as impaired
 }

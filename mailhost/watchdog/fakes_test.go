@@ -56,13 +56,13 @@ func TestDisabledAndDeletedAccountsAreNotFailures(t *testing.T) {
 	for _, name := range []string{"17", "42"} {
 		writeState(t, w, "enabled", name+"\n")
 		if got := awaitVerdict(t, p); got != api.UsersServed || len(p.state.Known) != 1 {
-			t.Errorf("with only the user %s, users are %q, and %v are known", name, got, p.state.Known)
+			t.Errorf("only user %s enabled: got %q with known users %v, want UsersServed with one", name, got, p.state.Known)
 		}
 	}
 
 	writeState(t, w, "enabled", "none\n")
 	if got := awaitVerdict(t, p); got != api.UsersFailed {
-		t.Errorf("without any user, users are %q", got)
+		t.Errorf("no users enabled: got %q, want UsersFailed", got)
 	}
 }
 
@@ -82,7 +82,7 @@ esac`)
 	p.refreshedAt = p.refreshedAt.Add(-refreshInterval)
 	awaitVerdict(t, p)
 	if dirs := strings.Join(w.mailDirs, " "); strings.Count(dirs, "new-disk") != maxKnown {
-		t.Errorf("checking %s", dirs)
+		t.Errorf("got mail directories %s, want all on the new disk", dirs)
 	}
 }
 
@@ -94,11 +94,11 @@ func TestProbeStopsQueryingAPassdbWithoutLookups(t *testing.T) {
 
 	for range 20 {
 		if got := awaitVerdict(t, p); got != api.UsersServed {
-			t.Fatalf("users are %q", got)
+			t.Fatalf("got %q, want UsersServed", got)
 		}
 	}
 	if lookups, _ := os.ReadFile(filepath.Join(w.StateDir, "passdb")); len(lookups) != 2*maxKnown {
-		t.Errorf("the passdb got %d lookups", len(lookups))
+		t.Errorf("got %d passdb lookups, want 2*maxKnown", len(lookups))
 	}
 }
 
@@ -108,7 +108,7 @@ func TestDeadDatabaseAtBootFailsOnlyIfUsersAreKnown(t *testing.T) {
 
 	writeState(t, w, "dead", "")
 	if got, _ := newUserProbe(w).run(t.Context()); got != api.UsersUntried {
-		t.Errorf("at the first start, users are %q", got)
+		t.Errorf("first start: got %q, want UsersUntried", got)
 	}
 
 	must(t, os.Remove(filepath.Join(w.StateDir, "dead")))
@@ -116,7 +116,7 @@ func TestDeadDatabaseAtBootFailsOnlyIfUsersAreKnown(t *testing.T) {
 
 	writeState(t, w, "dead", "")
 	if got, err := newUserProbe(w).run(t.Context()); got != api.UsersFailed || !strings.Contains(err.Error(), "no database") {
-		t.Errorf("at a later start, users are %q: %v", got, err)
+		t.Errorf("later start: got %q, %v; want UsersFailed with the database error", got, err)
 	}
 }
 
@@ -141,7 +141,7 @@ func TestDoveadmCrashDoesNotCauseAFailover(t *testing.T) {
 
 	writeState(t, w, "crashes", "")
 	if got, err := p.run(t.Context()); got != api.UsersUntried {
-		t.Errorf("users are %q: %v", got, err)
+		t.Errorf("got %q, %v; want UsersUntried", got, err)
 	}
 	expect(t, "doveadm crashes", w.checkUserList(t.Context(), runInfo{}), api.FindingUserList, "killed")
 }
@@ -176,10 +176,10 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 
 		o := probeListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port}, "")
 		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describeError(o.err), want) {
-			t.Errorf("%q gives %v; want %q", replies, o.err, want)
+			t.Errorf("%q: got %v, want %q", replies, o.err, want)
 		}
 		if isDeferral := errors.As(o.err, new(deferralError)); isDeferral != strings.Contains(replies, "454") {
-			t.Errorf("%q counts as a deferral: %t", replies, isDeferral)
+			t.Errorf("%q: got isDeferral = %t", replies, isDeferral)
 		}
 	}
 }
@@ -198,7 +198,7 @@ func TestSMTPProbeReportsOnlyLocalErrorsInATransaction(t *testing.T) {
 
 		o := probe{dialect: smtpDialect, host: "127.0.0.1", port: l.Addr().(*net.TCPAddr).Port, recipient: "a@b"}.run(t.Context())
 		if errors.As(o.err, new(deferralError)) != isFault || (o.err != nil) != isFault {
-			t.Errorf("%q gives %v", reply, o.err)
+			t.Errorf("%q: unexpected result %v", reply, o.err)
 		}
 	}
 }
@@ -233,15 +233,15 @@ func TestSlowLookupFailsOnlyIfTheDatabaseIsUnreachable(t *testing.T) {
 		writeState(t, w, "errors", logged+"\n")
 		p := newUserProbe(w)
 		p.state = userState{Known: []knownUser{{Name: "anna"}}, StateDir: w.StateDir}
-		w.guard.running.Store("-f tab user -- anna", true) // an earlier lookup still waits
+		w.guard.running.Store("-f tab user -- anna", true) // an earlier lookup is still hanging
 
 		w.recordUsers(p.run(t.Context()))
 		report := w.buildReport()
 		if report.Users != want {
-			t.Errorf("after %q, users are %q", logged, report.Users)
+			t.Errorf("log %q: got Users %q", logged, report.Users)
 		}
 		if report.Has(api.FindingLookupSlow) != (want == api.UsersUntried) {
-			t.Errorf("after %q, the findings are %v", logged, report.Findings)
+			t.Errorf("log %q: got findings %v", logged, report.Findings)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestFailedReplicationIsReportedImmediately(t *testing.T) {
 		c := newReplicationCheck(t, new(bool))
 		setReplication(t, c, rows)
 		if found := c.run(t.Context(), runInfo{}); len(found) != 1 || found[0].Detail != want {
-			t.Errorf("%q gives %v, want %q", rows, found, want)
+			t.Errorf("%q: got %v, want %q", rows, found, want)
 		}
 	}
 }
@@ -66,18 +66,18 @@ func TestIdleReplicationIsReportedOnceThePeerIsUpForFiveMinutes(t *testing.T) {
 		setReplication(t, c, row)
 		expect(t, "the other server is down", runAfter(time.Hour), "", "")
 		isPeerUp = true
-		expect(t, "it has just returned", runAfter(time.Minute), "", "")
-		expect(t, "it has been up for long", runAfter(4*time.Minute), api.FindingUserReplication, "unable to connect to peer")
+		expect(t, "the other server is just back up", runAfter(time.Minute), "", "")
+		expect(t, "the other server is still up", runAfter(4*time.Minute), api.FindingUserReplication, "unable to connect to peer")
 
 		c = &replicationCheck{Watchdog: c.Watchdog}
 		writeState(t, c.Watchdog, "state", "activating\n")
 		expect(t, "this server boots", c.run(t.Context(), runInfo{}), api.FindingUserReplication, "before the last restart")
 		expect(t, "MariaDB does not start", c.run(t.Context(), runInfo{previousRuns: 1}), "", "")
 		writeState(t, c.Watchdog, "state", "active\n")
-		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "unable to connect to peer")
+		expect(t, "this server has booted", runAfter(0), api.FindingUserReplication, "unable to connect to peer")
 
 		setReplication(t, c, working)
-		expect(t, "the replication works", runAfter(time.Hour), "", "")
+		expect(t, "replication works", runAfter(time.Hour), "", "")
 		setReplication(t, c, row)
 		expect(t, "the next outage is short", runAfter(time.Minute), "", "")
 	}
@@ -103,18 +103,18 @@ func TestMariaDBUsesRootsHomeWhenRunFromAService(t *testing.T) {
 func TestMariaDBThatShowsNoReplicationIsLeftAlone(t *testing.T) {
 	c := newReplicationCheck(t, new(bool))
 	writeState(t, c.Watchdog, "table", "")
-	expect(t, "it replicates nothing", c.run(t.Context(), runInfo{}), "", "")
+	expect(t, "no replication is configured", c.run(t.Context(), runInfo{}), "", "")
 
 	writeState(t, c.Watchdog, "state", "inactive\n")
-	expect(t, "it is stopped, or not installed", c.run(t.Context(), runInfo{}), "", "")
+	expect(t, "MariaDB is stopped or not installed", c.run(t.Context(), runInfo{}), "", "")
 
 	writeState(t, c.Watchdog, "state", "active\n")
 	writeState(t, c.Watchdog, "denied", "")
 	for range 3 {
-		expect(t, "it denies root", c.run(t.Context(), runInfo{}), "", "")
+		expect(t, "MariaDB denies root's login", c.run(t.Context(), runInfo{}), "", "")
 	}
 
 	if logins, _ := os.ReadFile(filepath.Join(c.StateDir, "logins")); len(logins) != 2 {
-		t.Errorf("it got %d logins, want one that succeeds, and one that it denies", len(logins))
+		t.Errorf("got %d logins, want 2: one successful and one denied", len(logins))
 	}
 }

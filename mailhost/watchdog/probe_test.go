@@ -37,7 +37,7 @@ func probeReplies(t *testing.T, replies ...string) error {
 		for _, reply := range replies {
 			if reply == handshake {
 				secured := tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{certificate}})
-				_ = secured.Handshake() // the probe shows a failure
+				_ = secured.Handshake() // the probe reports any failure
 				conn = secured
 				continue
 			}
@@ -57,7 +57,7 @@ const startTLS = "220 mx|250-STARTTLS\r\n250 DSN|220 go on|" + handshake
 func TestSMTPPortThatDiesAfterTLSAcceptsNoMail(t *testing.T) {
 	for _, replies := range []string{startTLS, handshake + "|220 mx", startTLS + "|421 4.3.0 mx Server configuration error"} {
 		if err := probeReplies(t, strings.Split(replies, "|")...); !errors.As(err, new(deferralError)) {
-			t.Errorf("%q gives %v, want a deferral", replies, err)
+			t.Errorf("%q: got %v, want a deferral", replies, err)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestPolicyRejectionsAreNotSMTPPortFailures(t *testing.T) {
 		"421 4.7.0 mx Error: too many connections from 127.0.0.1",
 	} {
 		if err := probeReplies(t, strings.Split(replies, "|")...); err != nil {
-			t.Errorf("%q gives %v", replies, err)
+			t.Errorf("%q: got %v, want no error", replies, err)
 		}
 	}
 }

@@ -113,7 +113,7 @@ func startServer(t *testing.T, expiry time.Time) *server {
 
 	hosttest.BuildHook(t)
 
-	dir, err := os.MkdirTemp("", "watchdog") // the path of a socket must be short, and other users must reach it
+	dir, err := os.MkdirTemp("", "watchdog") // socket paths must be short and accessible to other users
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	must(t, os.Chmod(dir, 0o755))
@@ -240,7 +240,7 @@ func eventually(t *testing.T, goal string, isReached func() bool) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); !isReached(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("waited in vain until " + goal)
+			t.Fatal("timed out waiting until " + goal)
 		}
 	}
 }
@@ -259,7 +259,7 @@ func TestFullProjectQuotaIsNotAFullDisk(t *testing.T) {
 
 	got := addDisk(addDisk(addDisk(nil, quota), whole), other)
 	if want := []disk{whole, other}; !slices.Equal(got, want) {
-		t.Errorf("the disks are %v; want %v", got, want)
+		t.Errorf("got disks %v, want %v", got, want)
 	}
 }
 
@@ -273,6 +273,6 @@ func TestHangingUserLookupFailsOnlyOneProbe(t *testing.T) {
 	p.run(short)
 
 	if got, err := p.run(t.Context()); got != api.UsersServed {
-		t.Errorf("users are %q: %v", got, err)
+		t.Errorf("got %q, %v; want UsersServed", got, err)
 	}
 }
