@@ -11,7 +11,7 @@ import (
 )
 
 // This file handles an administrator's requests to list, recover or write off
-// missing mail. There are two kinds of missing mail:
+// missing mail. There are two kinds:
 //
 //   - Quarantined messages vanished from the active server, and are being kept
 //     in hidden folders on the passive one (quarantine.go). The folders' names

@@ -29,8 +29,7 @@ type checkpoint struct {
 	// Whether the mailbox is suspended, damaged, or due for a merge (see state.go).
 	mailboxState
 
-	// State as of the last verified push, meaning one after which we checked
-	// that the passive server had caught up.
+	// State as of the last verified push.
 	PushActivation uint64    `json:"Activation"` // activation in which the push ran; 0 if there has never been one
 	Through        time.Time `json:"Through"`    // the passive mailbox is in sync as of this time; zero if unknown
 	SyncState      string    `json:"SyncState"`  // output of "doveadm sync -s"; if empty, the next sync compares everything

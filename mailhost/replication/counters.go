@@ -9,9 +9,9 @@ import (
 )
 
 // Listing every message is expensive, so most jobs check for lost mail using
-// only a status, which maps each folder's name to its counters. Each message
-// uses up one UID, so the changes in UIDNext and the message count tell us how
-// many messages entered a folder and how many departed from it.
+// only the folders' counters. Each message uses up one UID, so the changes in
+// UIDNext and the message count tell us how many messages entered a folder and
+// how many departed from it.
 //
 // For example, if INBOX's UIDNext rose by 5 and its message count by 3, then 2
 // messages departed. Moving or deleting a message adds a tombstone to Expunged,
@@ -150,12 +150,11 @@ func (now status) soleShrunkFolder(prev status) (guid string) {
 	return guid
 }
 
-// readFolders returns the status of the user's own folders (those matching
-// j.FolderPatterns) on both servers, and records in j.isLarge whether the
-// mailbox is expensive to list. If a server appears to be behind the
-// checkpoint, it reads that server again and trusts the second result, because
-// Dovecot can briefly underreport HighestModSeq while another process is
-// writing to a Maildir.
+// readFolders returns the status of the user's own folders on both servers, and
+// records in j.isLarge whether the mailbox is expensive to list. If a server
+// appears to be behind the checkpoint, it reads that server again and trusts
+// the second result, because Dovecot can briefly underreport HighestModSeq
+// while another process is writing to a Maildir.
 func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 	for _, s := range BothSides {
 		all[s], err = j.readStatus(ctx, s, j.FolderPatterns...)
@@ -171,11 +170,10 @@ func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 	return all, nil
 }
 
-// readAllFolders stores the status of the hidden folders (RemovedFolder and the
-// quarantine folders, which all start with RemovedPrefix) in j.hiddenStatus,
-// then returns the status of the user's own folders. One doveadm command can't
-// read both sets, because j.FolderPatterns may be "*", which makes doveadm
-// ignore other patterns.
+// readAllFolders stores the status of the hidden folders (which all start with
+// RemovedPrefix) in j.hiddenStatus, then returns the status of the user's own
+// folders. One doveadm command can't read both sets, because j.FolderPatterns
+// may be "*", which makes doveadm ignore other patterns.
 //
 // The order matters, because checkpoint.recordHiddenStatus disregards new
 // tombstones in RemovedFolder if the user's folders are unchanged. If we read
@@ -221,9 +219,8 @@ func (j *job) fetchLatest(ctx context.Context, current statusBySide) (latest cop
 		if err != nil {
 			return nil, err
 		}
-		// The stamp says Repeated if the mailbox may already have received the
-		// message, for example before a failover. Only messages that are new
-		// since the checkpoint matter.
+		// A repeat delivery is stamped Repeated. Only messages that are new since the
+		// checkpoint matter.
 		if listed.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
 			return j.fetchRecent(ctx, BothSides, duplicateLookBack)
 		}

@@ -14,11 +14,8 @@ import (
 // tombstone, so a message that disappears without one is presumed lost (see
 // isLossExpected for the exceptions).
 //
-// Throughout, all lists the copies on both servers, including tombstones. A
-// copy's key consists of its folder's GUID, its UID and the message's GUID.
-// Replication preserves all three, so a key that occurs twice in all is on both
-// servers. A uidKey omits the message's GUID, and so matches any message with
-// that folder and UID.
+// Throughout, all lists the copies on both servers, including tombstones. A key
+// that occurs twice in all is on both servers.
 //
 // Each folder assigns UIDs in ascending order, so its UIDNext in the checkpoint
 // separates old copies from new ones.
@@ -90,11 +87,10 @@ func (c *checkpoint) evaluate(now statusBySide, all copies, active Side, wasInSy
 // now is the passive server's status.
 func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.Entry {
 	stored := make(map[copyKey][2]bool, len(all)/2) // which servers have each copy
-	// A message that was resubmitted (delivered again after a failover) has a
-	// new GUID, so we match it to its original by the queue ID in its stamp.
-	// repeatedIn holds the latest activation in which each ID was resubmitted
-	// to the active server. Deliveries that we've since deleted as duplicates
-	// don't count.
+	// A resubmitted message has a new GUID, so we match it to its original by the
+	// queue ID in its stamp. repeatedIn holds the latest activation in which each
+	// ID was resubmitted to the active server. Deliveries that we've since deleted
+	// as duplicates don't count.
 	repeatedIn := map[mail.ID]uint64{}
 	for _, m := range all {
 		servers := stored[m.key()]
@@ -123,7 +119,6 @@ func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.En
 			OnBoth:          stored[m.key()][m.side.Other()],
 			IsNew:           !isOld(m),
 			IsGapOnOther:    isGap(m),
-			// c.FormerFolders lists the folders that no longer exist on either server.
 			InDeletedFolder: slices.ContainsFunc(c.FormerFolders, m.wasAlreadyIn),
 			WasResubmitted:  repeatedIn[m.stamp.ID] > m.stamp.Activation,
 			// m was already in RemovedFolder when its server became passive.

@@ -15,9 +15,7 @@ import (
 
 // A failover can cause a message to be delivered twice. Both deliveries have
 // the same queue ID in their stamps, but different activations. This file finds
-// them, and package duplicate decides which one to remove. It tries to preserve
-// the user's changes to either delivery, using the tombstones to work out what
-// was moved or deleted.
+// them, and package duplicate decides which one to remove.
 //
 // We remove a copy by moving it to Expunged. It's first tagged with
 // mail.DuplicateKeyword, so that its tombstone won't be mistaken for a deletion

@@ -10,8 +10,8 @@ import (
 )
 
 // This file lists every message on both servers and checks for lost mail (see
-// checkpoint.evaluate). It's the slow path, for when the folders' counters,
-// such as UIDNext, aren't conclusive.
+// checkpoint.evaluate). It's the slow path, for when the folders' counters
+// aren't conclusive.
 //
 // Listings come from Dovecot's indexes, which can include messages whose files
 // are gone. A scan makes Dovecot check the files and repair its indexes. Each

@@ -19,10 +19,10 @@ import (
 // by the user then either shows up in those counters or changes the next
 // fingerprint.
 //
-// A fingerprint's bits are divided into two parts. The index part changes with
-// Dovecot's index files. A delivery doesn't always update the index, so the
-// delivery part changes when one starts, and again once enough time has passed
-// for it to finish.
+// A fingerprint has two parts. The index part changes with Dovecot's index
+// files. A delivery doesn't always update the index, so the delivery part
+// changes when one starts, and again once enough time has passed for it to
+// finish.
 
 // Fingerprints holds a mailbox's fingerprint on each server, indexed by [Side].
 type Fingerprints [2]doveadm.Fingerprint
@@ -92,17 +92,14 @@ func (j *job) confirmFingerprints(ctx context.Context, known Fingerprints) Finge
 func (j *job) confirmUnchanged(ctx context.Context, recorded Fingerprints) bool {
 	sameIndexes := j.Fingerprints[j.active].IndexPart() == recorded[j.active].IndexPart() &&
 		j.Fingerprints[j.passive] == recorded[j.passive]
-	// The other work is looking up the mailbox's paths again, an admin's
-	// request, a problem that a plain push can't fix, or the daily scan for
-	// missing message files.
 	hasOtherWork := j.MustLocate || j.AdminRequest != nil || j.checkpoint.needsRepair() || j.isScanDue()
 	if !recorded.IsKnown() || !sameIndexes || hasOtherWork {
 		return false
 	}
 
-	// Force confirmFingerprints to read the active server's counters. A
-	// switchover (a planned change of active server) trusts what we record
-	// here, so Dovecot itself must confirm that nothing was delivered.
+	// Force confirmFingerprints to read the active server's counters. A switchover
+	// trusts what we record here, so Dovecot itself must confirm that nothing was
+	// delivered.
 	recorded[j.active] = 0
 	confirmed := j.confirmFingerprints(ctx, recorded)
 	if confirmed.IsKnown() {

@@ -7,7 +7,7 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// statusBySide holds a mailbox's status on both servers, indexed by Side (Local or Peer).
+// statusBySide holds a mailbox's status on both servers, indexed by Side.
 type statusBySide [2]status
 
 // uidNextByGUID maps each folder's GUID to the higher of its UIDNext values on
@@ -36,8 +36,7 @@ type folder struct {
 	UIDNext       number `json:"UIDNext"`
 	Messages      number `json:"Messages"`
 	HighestModSeq number `json:"HighestModSeq"` // increases with every change to the folder (RFC 7162)
-	// IsExpunged identifies the Expunged folder, which holds the tombstones of
-	// mail that the user deleted or moved.
+	// IsExpunged identifies the Expunged folder.
 	IsExpunged bool `json:"IsExpunged"`
 }
 

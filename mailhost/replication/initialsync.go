@@ -14,9 +14,6 @@ import (
 // empty, so this file prepares it for the push. adoptReplica handles a replica
 // made by rsync or Dovecot's replicator, and resumeInitialSync a partial copy
 // from an interrupted sync.
-//
-// Before anything destructive, we call confirmRolesUnchanged, which fails if
-// the passive server has since become active.
 
 // An initial sync counts as large if it has to copy more than this many bytes
 // or messages.
@@ -135,7 +132,6 @@ func (j *job) updateReplica(ctx context.Context, f statusBySide) (statusBySide, 
 		return f, err
 	}
 
-	// ComparesAll compares every message, rather than just the folders' counters.
 	if _, err := j.runSync(ctx, j.active, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true}); err != nil {
 		return f, err
 	}
@@ -168,7 +164,6 @@ func (j *job) resumeInitialSync(ctx context.Context, f statusBySide, found *find
 	if err != nil || len(gapped) == 0 {
 		return f, err
 	}
-	// A marker means that someone has used the passive mailbox.
 	if m, err := j.readMarker(ctx, j.passive); err != nil || m.exists {
 		return f, err
 	}

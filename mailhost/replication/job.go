@@ -26,8 +26,7 @@ type job struct {
 
 func (m *Mailbox) newJob(r Request) *job {
 	a := mailAccess{Site: m.site, user: m.user, activation: r.Activation, active: r.Active, passive: r.Active.Other(), meter: r.Meter}
-	// Listing a large mailbox's messages takes a lot of memory, so only a few
-	// jobs may do it at once (large.go). Estimate the size from the checkpoint.
+	// Estimate the mailbox's size from the checkpoint.
 	a.updateIsLarge(m.checkpoint.Folders)
 
 	return &job{mailAccess: a, Request: r, checkpoint: &m.checkpoint}
@@ -35,11 +34,6 @@ func (m *Mailbox) newJob(r Request) *job {
 
 // run checks that the mailbox's disks are mounted, applies the sync rules, and
 // updates the checkpoint and result based on the outcome.
-//
-// Some failures are expected. Dovecot denies a disabled account just as it does
-// a removed one, by reporting an unknown user, so every job for either fails.
-// explainAccountError recognizes that, and wraps the error in errDeniedOnBoth
-// if both servers deny the user.
 func (j *job) run(ctx context.Context) error {
 	// Keep what the scheduler has learned since the last job: how recently the
 	// mailbox was in sync, and where the peer says it's stored.
@@ -49,8 +43,8 @@ func (j *job) run(ctx context.Context) error {
 	if err := j.checkMounts(ctx); err != nil {
 		return j.failAnyAdminRequest(ctx, j.explainAccountError(ctx, err))
 	}
-	// An earlier job may have found that the user was removed (see
-	// archiveIfUserRemoved) but failed to archive the mailbox.
+	// An earlier job may have found that the user was removed but failed to
+	// archive the mailbox.
 	if err := j.finishUserRemoval(ctx); err != nil {
 		return err
 	}
@@ -116,7 +110,6 @@ func (j *job) matchesRecordedFingerprints() bool {
 // the mail is still only on the server that used to be active. Only a verified
 // push clears the flag.
 func (j *job) recordUnreplicated() error {
-	// The checkpoint's PushActivation is zero until the first verified push.
 	isMissingAll := j.checkpoint.PushActivation == 0 || j.checkpoint.Damage == Emptied
 	if !isMissingAll || j.checkpoint.IsOnlyOn != [2]bool{} || j.checkpoint.AliasOf != "" {
 		return nil

@@ -8,12 +8,8 @@ import (
 
 // Listing all messages is the most expensive step of a job. It takes about 2 KB
 // of memory per message and may make Dovecot read every file. To limit the
-// load, a semaphore bounds concurrent listings of large mailboxes, and daily
-// scans are staggered.
-//
-// The semaphore, Site.listings, is shared by all jobs. Each job reaches it
-// through its mailAccess, which gives access to one user's mail and embeds the
-// Site.
+// load, a semaphore (Site.listings) bounds concurrent listings of large
+// mailboxes, and daily scans are staggered.
 
 const (
 	// largeMailbox is the message count above which a listing has to acquire

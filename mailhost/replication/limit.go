@@ -9,9 +9,8 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file enforces size and age limits on deleted mail, which is kept as
-// tombstones in Expunged (if the user deleted it) or RemovedFolder (if doveadm
-// did).
+// This file enforces size and age limits on the tombstones in Expunged and
+// RemovedFolder.
 //
 // Neither folder counts toward the quota, because deleting mail must always
 // work. To stop one user from filling both servers' disks, each folder is
@@ -21,8 +20,6 @@ import (
 //
 // Tombstones that the checkpoint doesn't cover yet may have to stay even so,
 // because without one, a deleted message would look like a lost one.
-// m.wasAlreadyIn tells old from new, by comparing m's UID with a folder's saved
-// UIDNext.
 
 // retention is how long we keep messages in RemovedFolder, and archived mailboxes.
 const retention = 7 * 24 * time.Hour
@@ -73,9 +70,8 @@ func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, erro
 	for _, m := range onPassive {
 		isOutsideExpunged[m.GUID] = isOutsideExpunged[m.GUID] || !m.isExpunged
 	}
-	// ExpungedStatus holds Expunged's counters at the last push. If a deletion
-	// was in progress then, it keeps older ones, so that its tombstone still
-	// counts as new.
+	// ExpungedStatus still counts the tombstone of a deletion that was in progress
+	// at the last push as new.
 	for _, m := range deleted {
 		if isOutsideExpunged[m.GUID] && !m.wasAlreadyIn(j.checkpoint.ExpungedStatus[j.active]) {
 			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
@@ -93,8 +89,6 @@ func (j *job) trimRemoved(ctx context.Context) error {
 			continue
 		}
 
-		// removedFolderPattern matches RemovedFolder. Given the plain name,
-		// doveadm would fail if the folder didn't exist.
 		excess, err := j.findOverQuota(ctx, s, removedFolderPattern)
 		// Keep tombstones added since the checkpoint. The next job needs them
 		// to tell deleted mail from lost mail.
@@ -124,8 +118,8 @@ func (j *job) trimRemoved(ctx context.Context) error {
 // deleteExpiredHiddenMail deletes two kinds of mail that users can't see, once
 // they're past their retention period: quarantined mail whose loss an
 // administrator has accepted, and archived mailboxes. RemovedFolder is left to
-// the audit (guard.go). It runs at most once a day (ExpiredAt is the last run),
-// and not while the mailbox is suspended.
+// the audit (guard.go). It runs at most once a day, and not while the mailbox
+// is suspended.
 func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	if j.checkpoint.isSuspended() || time.Since(j.checkpoint.ExpiredAt) < 24*time.Hour {
 		return nil

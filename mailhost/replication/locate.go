@@ -35,10 +35,8 @@ func (j *job) locate(ctx context.Context) error {
 			j.verifyActivePath(loc.Mail)
 		}
 
-		// Update the checkpoint if the paths have changed or the files' owner
-		// isn't known yet. Storage holds the directories and owner that we'll
-		// need to archive the mailbox if the user is removed, since by then
-		// Dovecot can't tell us.
+		// Update the checkpoint if the paths have changed or the files' owner isn't
+		// known yet. We'll need both to archive the mailbox if the user is removed.
 		if loc != j.checkpoint.Locations[s] || j.checkpoint.Storage[s].Owner == "" {
 			files, err := j.clientOn(s).LookupStorage(ctx)
 			if err != nil {

@@ -42,7 +42,6 @@ func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64
 func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 	own, other := c.Folders[s], c.Folders[s.Other()]
 	// After damage, both servers may have lost UIDs that a client has seen.
-	// needsRepair also covers a suspension or a pending merge.
 	wasDamaged := c.needsRepair() || c.Reseeds > 0
 	if len(own) == 0 || !own.equalIgnoringModSeq(other) || wasDamaged {
 		return ""

@@ -19,11 +19,10 @@ func (j *job) checkMergeSafe(ctx context.Context, f statusBySide) error {
 		return j.suspend(multiplyingReason)
 	}
 
-	// A conflict is a folder name that both servers created independently.
-	// Merging the two changes a folder's GUID. Dovecot's mail_crypt plugin
-	// looks up per-folder encryption keys by that GUID. Our setup command
-	// rejects per-folder keys, but they can be enabled later or through the
-	// user database.
+	// Merging two folders with the same name changes a folder's GUID. Dovecot's
+	// mail_crypt plugin looks up per-folder encryption keys by that GUID. Our
+	// setup command rejects per-folder keys, but they can be enabled later or
+	// through the user database.
 	for _, name := range f.findNameConflicts() {
 		for _, s := range BothSides {
 			hasKey, err := j.clientOn(s).HasFolderKey(ctx, name)

@@ -90,8 +90,6 @@ func (m message) originGUID() string {
 	switch {
 	case m.isLive():
 		return m.FolderGUID
-	// A message in RemovedFolder has an origin only if we could infer the
-	// folder that it left (see damage.go).
 	case m.origin != "":
 		return m.origin
 	}
@@ -111,7 +109,6 @@ func (j *job) restoreTarget(m message, now statusBySide) string {
 		}
 	}
 
-	// FormerFolders lists folders that no longer exist on either server.
 	if i := slices.IndexFunc(j.checkpoint.FormerFolders, func(f folder) bool { return f.GUID == origin }); i >= 0 {
 		return j.checkpoint.FormerFolders[i].Name
 	}
@@ -180,8 +177,8 @@ func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int,
 // without creating duplicates. present lists the mail that the user has now.
 //
 // It omits a message that's already in its target folder, or that the cluster
-// has since delivered again (resubmitted), as it does after a failover. It
-// returns at most one copy of a message per target folder.
+// has since resubmitted. It returns at most one copy of a message per target
+// folder.
 func excludePresent(candidates, present copies, targetFolder func(message) string) (missing copies) {
 	type folderEntry struct{ folder, guid string }
 	isFiled := map[folderEntry]bool{}
@@ -192,8 +189,8 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 
 	for _, m := range candidates {
 		target := folderEntry{folder: targetFolder(m), guid: m.GUID}
-		// A resubmitted message has the original's queue ID in its stamp, but a
-		// new GUID. Its stamp is marked Repeated.
+		// A resubmitted message has the original's queue ID in its stamp, but a new
+		// GUID.
 		isResubmitted := resubmitted.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
 		if !isFiled[target] && !isResubmitted {
 			missing = append(missing, m)

@@ -49,7 +49,6 @@ func (j *job) removeReappeared(ctx context.Context, before copies, removedBefore
 }
 
 // findReappeared returns the deduplication steps that remove the duplicates.
-// Each step names one copy to keep (keeper) and the copies to remove (loser).
 // before and after list one server's messages before and after the sync, and
 // tombstones lists what the sync added to its RemovedFolder.
 func findReappeared(before, after, tombstones copies) (steps []step) {

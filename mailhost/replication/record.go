@@ -13,16 +13,7 @@ import (
 
 // This file contains all updates to a checkpoint, apart from the state machine
 // in state.go. These methods only change the checkpoint in memory. The caller
-// must save it before doing anything that relies on the change. Each field is
-// documented in checkpoint.go.
-//
-// Three of the fields are baselines that later jobs compare the mailbox with.
-// Each is indexed by Side:
-//
-//   - Folders is the status of the user's folders, including Expunged.
-//   - ExpungedStatus is the status of Expunged. Only tombstones added after
-//     that point prove a deletion. It can lag behind Folders (see recordPush).
-//   - RemovedStatus does the same for RemovedFolder.
+// must save it before doing anything that relies on the change.
 
 // verifiedPush holds the results of a push that passed verification.
 type verifiedPush struct {
@@ -43,11 +34,9 @@ type verifiedPush struct {
 // merge. It leaves the fingerprints to the caller, which sets them only if no
 // further job is needed.
 func (c *checkpoint) recordPush(p verifiedPush) {
-	// c.Untidied counts the passive server's new tombstones, so that the
-	// redundant ones can be destroyed once enough have accumulated (see
-	// tidy.go). Replicating a move leaves two there: a copy of the user's
-	// tombstone in Expunged, and one in RemovedFolder from removing the message
-	// from its old folder. Count only the larger increase, so that a move
+	// Replicating a move leaves two tombstones on the passive server: a copy of
+	// the user's tombstone in Expunged, and one in RemovedFolder from removing the
+	// message from its old folder. Count only the larger increase, so that a move
 	// counts once.
 	passive := p.active.Other()
 	expungedGain := p.folders[passive].expunged().countGainedSince(c.Folders[passive].expunged())
@@ -74,9 +63,8 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
 	c.PushActivation, c.Through = p.activation, p.began
 	c.recordInventory(nil, p.began)
-	// UnfinishedPush warns that a push may have removed a moved message from
-	// its old folder without adding it to the new one. It has to stay set if
-	// this push could have done that too.
+	// UnfinishedPush has to stay set if this push could have replicated only half
+	// of a move.
 	if !p.overlappedMove {
 		c.UnfinishedPush = unfinishedPush{}
 	}
@@ -88,9 +76,8 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 // user's folder subscriptions.
 func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptions = isStale }
 
-// recordMergeAttempt counts a merge attempt. extraCopies is the number of
-// repeated copies of messages within folders. If it keeps growing from one
-// attempt to the next, failed merges are duplicating mail (see merge_guard.go).
+// recordMergeAttempt counts a merge attempt. extraCopies comes from
+// countExtraCopies.
 func (c *checkpoint) recordMergeAttempt(extraCopies int) {
 	if c.MergeAttempts.Count > 0 && extraCopies > c.MergeAttempts.ExtraCopies {
 		c.MergeAttempts.Increases++
@@ -239,10 +226,6 @@ func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passiv
 // recordActivation is called by the first job in each activation, and sets
 // c.RecordedIn so that later jobs skip it. removed is the status of the passive
 // server's RemovedFolder, read before any sync in this activation.
-//
-// Both an admin's deletions and our syncs leave tombstones in that folder.
-// Those already there are treated as the admin's, from when that server was
-// active, so a merge may replicate them. Later ones are ours.
 func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
@@ -269,8 +252,7 @@ func (c *checkpoint) setFingerprints(f Fingerprints) { c.Fingerprints = f }
 // new deliveries (see unindexed.go).
 func (c *checkpoint) recordIndexed(f doveadm.Fingerprint) { c.Indexed = f }
 
-// setLocation records where server s stores the mailbox. Fingerprints are taken
-// from l, while files lets us find the mailbox after its user has been removed.
+// setLocation records where server s stores the mailbox.
 func (c *checkpoint) setLocation(s Side, l doveadm.Location, files userfiles.Storage) {
 	c.Locations[s], c.Storage[s] = l, files
 }
@@ -313,10 +295,10 @@ func (c *checkpoint) recordDecision() {
 	c.MergeAttempts = mergeAttempts{}
 }
 
-// recordStrayUse records that a stray use, meaning a login or delivery on the
-// passive server, is waiting to be merged. It returns the number of consecutive
-// ones, including this one. The count restarts after an hour without any, or if
-// there has been no verified push in this activation yet.
+// recordStrayUse records that a stray use is waiting to be merged. It returns
+// the number of consecutive ones, including this one. The count restarts after
+// an hour without any, or if there has been no verified push in this activation
+// yet.
 func (c *checkpoint) recordStrayUse(activation uint64, now time.Time) int {
 	if now.Sub(c.StrayUsedAt) > time.Hour || c.PushActivation != activation {
 		c.StrayUses = 0
@@ -332,11 +314,9 @@ func (c *checkpoint) countStrayUse() { c.StrayUses++ }
 // recordBumpState records whether the active server has bumped the mailbox's
 // UIDs in the activation of the last push, according to its marker m. isUsed
 // means that the mailbox was used in that activation, so a bump is expected
-// even if there's no marker for it. Jobs report an error while an expected bump
-// is missing (see checkUIDBump).
+// even if there's no marker for it.
 func (c *checkpoint) recordBumpState(active Side, m marker, isUsed bool) {
-	// A bump moves the UIDs into a numbered range, called a block. Later
-	// activations use higher blocks, so a lower one means that the marker is
+	// Later activations use higher blocks, so a lower one means that the marker is
 	// old.
 	isCurrent := m.block >= FirstBlock(c.PushActivation, active)
 	if isCurrent && m.isComplete {
@@ -356,9 +336,8 @@ func (c *checkpoint) setInitialSyncSize(bytes int64) { c.SeedSize = bytes }
 func (c *checkpoint) beginAdoption() { c.IsAdopting = true }
 func (c *checkpoint) endAdoption()   { c.IsAdopting, c.IsAdopted = false, true }
 
-// setMassLossAt records when a job failed while the active server was missing most
-// of its mailboxes. A disk may be missing, so the user isn't treated as removed
-// until this is cleared with the zero time.
+// setMassLossAt records when a job failed while the active server was missing
+// most of its mailboxes. The zero time clears it.
 func (c *checkpoint) setMassLossAt(at time.Time) { c.MassLossAt = at }
 func (c *checkpoint) beginUserRemoval(r removal) { c.Removal = &r }
 

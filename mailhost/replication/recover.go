@@ -41,7 +41,6 @@ func (j *job) findMissing(ctx context.Context) (missing copies, folders statusBy
 	var found findings
 	for range syncAttempts { // Dovecot fails once when it has to repair an index
 		if folders, err = j.readFolders(ctx); err == nil {
-			// Have Dovecot check every message file rather than trust its indexes.
 			found, err = j.examine(ctx, folders, openingFiles)
 		}
 		if err == nil {
@@ -51,8 +50,7 @@ func (j *job) findMissing(ctx context.Context) (missing copies, folders statusBy
 
 	// Include both new mail that only ever reached the passive server, and mail
 	// that the active server has lost, for which found.lost[j.active] holds the
-	// passive server's copies. j.Prefix starts the names of the user's folders,
-	// and is usually "" or "INBOX.".
+	// passive server's copies.
 	return excludeStaged(append(found.passiveOnly, found.lost[j.active]...), j.Prefix+stagingPrefix), folders, err
 }
 
@@ -77,9 +75,7 @@ func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder fun
 			return err
 		}
 
-		// The new UIDs must be higher than any that the other server has used,
-		// and each activation has a higher range of UIDs than the ones before
-		// it. BumpUIDs moves to that range, unless it has already been done.
+		// The new UIDs must be higher than any that the other server has used.
 		if err := j.clientOn(j.active).BumpUIDs(ctx); err != nil {
 			return err
 		}

@@ -27,10 +27,8 @@ import (
 //     suggest a lost disk.
 //  4. No username that's still in use resolves to the passive mailbox.
 //
-// Dovecot can't tell us where an unknown user's mail is, so earlier jobs record
-// the mailbox's directories, and the system user that owns them, in the
-// checkpoint's Storage field. Removals are only detected if fingerprints are in
-// use.
+// Dovecot can't tell us where an unknown user's mail is, so we rely on
+// checkpoint.Storage. Removals are only detected if fingerprints are in use.
 
 const (
 	removedUserRetention = 30 * 24 * time.Hour
@@ -158,9 +156,8 @@ func (j *job) mayBeRemoved() bool {
 	// If Through is zero, that server may have lost the files, or never
 	// received them, while it was passive.
 	//
-	// The passive server must also be seeded, meaning that it has received the
-	// users' existing mail. Otherwise, it may be missing the volume that holds
-	// the mailbox we're about to archive.
+	// The passive server must also be seeded. Otherwise, it may be missing the
+	// volume that holds the mailbox we're about to archive.
 	return !j.checkpoint.Through.IsZero() && j.IsPassiveSeeded
 }
 
@@ -217,9 +214,9 @@ func (j *job) finishUserRemoval(ctx context.Context) error {
 		}
 	}
 
-	// After a failover, the cluster delivers recent mail again from its Safety
-	// Net, which could give the previous owner's mail to a new one. Tell both
-	// servers to discard anything accepted before the removal.
+	// After a failover, the cluster resubmits recent mail, which could give the
+	// previous owner's mail to a new one. Tell both servers to discard anything
+	// accepted before the removal.
 	for _, s := range BothSides {
 		if err := j.clientOn(s).RecordRemoval(ctx, r.DetectedAt); err != nil {
 			return fmt.Errorf("cannot record the user's removal: %w", err)

@@ -43,8 +43,7 @@ func (j *job) logPassiveDamage(found findings) {
 
 // maxReseeds is the number of times that a mailbox can be reseeded, for any
 // reason, before it's suspended. Each reseed keeps a full copy of the mailbox
-// on disk for a week. The count, checkpoint.Reseeds, is reset when those
-// archives are deleted or an admin decides how to lift a suspension.
+// on disk for a week.
 const maxReseeds = 3
 
 const reseedLimitReason = "the passive mailbox was reseeded too often and could fill the disk"

@@ -21,8 +21,7 @@ import (
 //     folder's UIDNEXT has then overtaken that of its source, which will assign
 //     the same UID to a different message.
 //   - Something, usually a cron job, has changed the folder on the passive
-//     server. A push can't bring back an expunged UID. We log cronHint, which
-//     tells the admin how to prevent this.
+//     server. A push can't bring back an expunged UID.
 //
 // Either problem ends the job's current attempt with errDiffers, so that it
 // pushes again. If attempts keep ending that way, for example because a folder
@@ -96,8 +95,8 @@ func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 
 // isPassiveUsed reports whether the passive mailbox may contain a user's
 // changes. If so, reseeding could discard them, so we leave the mailbox for a
-// later attempt to merge. A login or delivery leaves a marker file, and the
-// checkpoint's NeedsMerge preserves that fact after we've removed the marker.
+// later attempt to merge. NeedsMerge remembers a use after we've removed its
+// marker.
 func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	if j.checkpoint.NeedsMerge {
 		return true, nil
@@ -107,9 +106,7 @@ func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 }
 
 // reseedFolder copies the mail in passive folder f to a new spare folder, even
-// if that exceeds the user's quota, then deletes f. Before each change,
-// confirmRolesUnchanged checks that there has been no activation since the job
-// started.
+// if that exceeds the user's quota, then deletes f.
 //
 // f must not be Expunged, or the spare folder would expose deleted mail. That
 // folder can only be reseeded with the whole mailbox.
@@ -122,7 +119,6 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	}
 	j.Logger.Info("reseeding folder on the passive server", "mailbox", j.user, "folder", f.Name)
 
-	// j.Prefix is the INBOX namespace's prefix, usually "" or "INBOX.".
 	// transfer creates the folder.
 	spare := j.Prefix + sparePrefix + rand.Text()[:8]
 	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: j.passive}

@@ -22,8 +22,6 @@ import (
 //
 // A passive folder's source is the active folder with the same GUID. A folder
 // keeps its GUID when it's renamed, but gets a new one if it's recreated.
-// Before a destructive change, confirmRolesUnchanged checks with the cluster
-// that the passive server hasn't become active in the meantime.
 
 // deleteStaleFolders deletes passive folders that no longer exist on the active
 // server, which moves their mail to RemovedFolder. This includes folders that
@@ -41,9 +39,8 @@ func (a *mailAccess) deleteStaleFolders(ctx context.Context, f statusBySide) err
 		isReplacedByPush := isNameUsed && old.UIDNext == 1 // doveadm can replace a folder that was never used
 		isStale := !isCurrent && !isReplacedByPush
 		// Leave INBOX alone in every format. A Maildir's can't be deleted, and
-		// Dovecot recreates any other immediately. A spare folder holds the
-		// mail of a folder that's being reseeded, so it's meant to exist only
-		// on the passive server (see reseed_folder.go).
+		// Dovecot recreates any other immediately. A spare folder is meant to exist
+		// only on the passive server (see reseed_folder.go).
 		mustStay := name == "INBOX" || a.isSpare(name)
 		if !isStale || mustStay {
 			continue
@@ -119,9 +116,8 @@ func (j *job) fixFolderName(ctx context.Context, passive status, source folder) 
 	}
 
 	// The leftover directory can't be deleted while it has subfolders, so move
-	// them to temporary names at the top of the user's namespace (j.Prefix,
-	// usually "" or "INBOX."), until fixFolderNames renames them back. The
-	// hierarchy separator may be "/" or ".".
+	// them to temporary names at the top of the user's namespace, until
+	// fixFolderNames renames them back. The hierarchy separator may be "/" or ".".
 	isBelow := func(name string) bool {
 		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
 	}
@@ -190,8 +186,6 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 // findStaleMessages returns the messages in a passive folder (copied) whose
 // UIDs have been expunged from its counterpart on the active server (source).
 func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (copies, error) {
-	// Only a few large mailboxes may be listed at once, so this may wait for a
-	// slot. The job releases the slot when it starts a sync or ends.
 	if err := j.acquireListingSlot(ctx); err != nil {
 		return nil, err
 	}
@@ -208,9 +202,8 @@ func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (cop
 		return nil, nil
 	}
 
-	// A message has been expunged if its UID is below the source's UIDNEXT
-	// (wasAlreadyIn) but isn't in use there. A uidKey is a folder's GUID and a
-	// UID, so it's the same on both servers.
+	// A message has been expunged if its UID is below the source's UIDNEXT but
+	// isn't in use there.
 	isPresent := map[copyKey]bool{}
 	for _, m := range onActive {
 		isPresent[m.uidKey()] = true

@@ -95,8 +95,7 @@ func (c *checkpoint) summarize(user string) Summary {
 			Exemption: c.bumpExemption(user, Side(s)), IsEmptied: c.IsEmptied[s], IsOnlyCopy: c.IsOnlyOn[s],
 		}
 	}
-	// c.Passive is the server that was passive when the damage was recorded.
-	// The roles may have swapped since.
+	// The roles may have swapped since the damage was recorded.
 	summary.Copies[c.Passive].Damage = c.Damage
 	return summary
 }

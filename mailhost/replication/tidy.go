@@ -31,15 +31,6 @@ import (
 //
 // Separately, before each push or merge, dropExpiredTombstones destroys the
 // passive copies of tombstones that the active server has expired.
-//
-// The checkpoint has three sets of folder counters for each server:
-//
-//   - Folders is the status at the last push. It includes Expunged, which its
-//     expunged method returns.
-//   - ExpungedStatus is a second snapshot of Expunged, and only tombstones
-//     added after it are still needed as evidence. It lags behind Folders if a
-//     deletion may have been in progress during the push.
-//   - RemovedStatus is a snapshot of RemovedFolder, which isn't in Folders.
 
 const (
 	// listedPerTombstone limits the cost of tidying, which has to list the
@@ -151,8 +142,7 @@ func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) 
 // on the passive one. Call it after recording a push. Unless force is set, it
 // waits until enough tombstones have accumulated (see isTidyingDue).
 func (j *job) tidy(ctx context.Context, force bool) error {
-	// forceTidy raises checkpoint.Untidied until isTidyingDue is true, so the
-	// request carries over to a later push if we can't tidy now.
+	// forceTidy makes the request carry over to a later push if we can't tidy now.
 	hasTombstones := j.checkpoint.RemovedStatus[j.passive].Messages+j.checkpoint.Folders[j.passive].expunged().Messages > 0
 	if hasTombstones && force {
 		j.checkpoint.forceTidy(j.passive)
@@ -168,9 +158,7 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 		}
 	}
 
-	// Unpurged is the number of bytes destroyed on the passive server since its
-	// last purge. We purge when it reaches the threshold, or if this job did
-	// the daily scan of all message files, which sets ScannedAt to j.Began.
+	// Purge at the threshold, or if this job did the daily scan.
 	threshold := minPurge + j.checkpoint.Folders[j.passive].countMessages()*purgePerMessage
 	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began)
 	isWorthwhile := j.checkpoint.Unpurged >= threshold || isDailyPurge
@@ -189,9 +177,6 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 // isTidyingDue reports whether the passive server has accumulated enough
 // tombstones to justify listing all of its messages.
 func (j *job) isTidyingDue() bool {
-	// Each push adds the passive server's new tombstones to Untidied, and
-	// dropOldTombstones resets it to the number that it had to put off
-	// destroying.
 	return j.checkpoint.Untidied*listedPerTombstone > j.checkpoint.Folders[j.passive].countMessages()
 }
 
@@ -199,9 +184,7 @@ func (j *job) isTidyingDue() bool {
 // replicated. It also removes messages from the passive server's RemovedFolder
 // if that server has another copy.
 func (j *job) dropOldTombstones(ctx context.Context) error {
-	// indexedFields are the cheap ones, such as UID, GUID and flags.
-	// sizedFields adds the size, which we only need on the passive server,
-	// where it counts toward a purge.
+	// We only need sizes on the passive server, where they count toward a purge.
 	onActive, activeErr := j.fetchOwnFolders(ctx, []Side{j.active}, indexedFields)
 	onPassive, passiveErr := j.fetchOwnFolders(ctx, []Side{j.passive}, sizedFields)
 	removed, err := j.fetchFolders(ctx, []Side{j.passive}, sizedFields, removedFolderPattern)
@@ -209,9 +192,8 @@ func (j *job) dropOldTombstones(ctx context.Context) error {
 		return err
 	}
 
-	// The user may be changing the mailbox, so a tombstone has to be superseded
-	// on both servers. A replicated tombstone has the same key (folder GUID,
-	// UID and message GUID) on both.
+	// The user may be changing the mailbox, so a tombstone has to be superseded on
+	// both servers.
 	superseded := [2]copies{}
 	superseded[j.active], superseded[j.passive] = findSuperseded(onActive), findSuperseded(onPassive)
 	serverCount := map[copyKey]int{}

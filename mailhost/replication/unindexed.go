@@ -12,14 +12,13 @@ import (
 // process has locked a Maildir folder, a delivery stores its file without
 // updating the index. "doveadm mailbox status" may not wait for the lock
 // either, and then returns the old counters. We'd conclude that the mailboxes
-// match, and after a switchover (a planned swap of roles), the message would be
-// neither on the new active server nor delivered again.
+// match, and after a switchover, the message would be neither on the new active
+// server nor delivered again.
 //
 // "doveadm fetch" does wait for the lock, so we use it to open each folder
 // first. Fingerprints tell us when that's needed, because Dovecot runs our hook
 // before every delivery, and the hook touches a file that they cover. A
-// fingerprint's DeliveryPart therefore changes even for an unindexed delivery,
-// and IsDelivering means that one may still be in progress.
+// fingerprint's DeliveryPart therefore changes even for an unindexed delivery.
 
 // indexDeliveries has the active server index any mail that may have been
 // delivered without updating the index. recorded is that server's fingerprint
@@ -35,10 +34,8 @@ func (j *job) indexDeliveries(ctx context.Context, recorded doveadm.Fingerprint)
 	// mailbox has changed, and either there may have been a delivery or a
 	// switchover needs a true result.
 	//
-	// current is the fingerprint that the scheduler took for this job, and
-	// Indexed is the one from the last time we opened every folder. If either
-	// is unknown (zero), assume that there was a delivery, since mail that
-	// predates our hook leaves no trace in DeliveryPart.
+	// If either fingerprint is unknown (zero), assume that there was a delivery,
+	// since mail that predates our hook leaves no trace in DeliveryPart.
 	current := j.Fingerprints[j.active]
 	hasChanged := current == 0 || current != recorded || current.IsDelivering()
 	isUnknown := current == 0 || j.checkpoint.Indexed == 0

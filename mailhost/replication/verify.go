@@ -17,9 +17,7 @@ import (
 // messages if the folder counters differ or isComparisonDue is set, as it is
 // for a full (non-incremental) push.
 //
-// If it returns an error, the push must not be recorded. syncWithRetries then
-// normally tries again, this time checking every message for damage first. If
-// the attempts keep failing with errDiffers, it schedules a reseed.
+// If it returns an error, the push must not be recorded.
 func (j *job) verifyPush(ctx context.Context, before statusBySide, isComparisonDue bool) (after statusBySide, err error) {
 	active, passive := j.active, j.passive
 	if after, err = j.readFolders(ctx); err != nil {
@@ -76,10 +74,9 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after sta
 		return errVanished
 	}
 
-	// List the messages, trusting Dovecot's indexes rather than first checking
-	// that every file exists. New mail that only the passive server has also
-	// fails the check, since another push could discard it. An error from
-	// examine only matters if it found neither problem.
+	// New mail that only the passive server has also fails the check, since
+	// another push could discard it. An error from examine only matters if it
+	// found neither problem.
 	found, err := j.examine(ctx, after, trustingIndex)
 	isDamaged := found.isDamaged(j.active) || found.isDamaged(j.passive)
 	if isDamaged || len(found.passiveOnly) > 0 {
@@ -133,8 +130,6 @@ func (j *job) compareMessages(ctx context.Context, before status, after statusBy
 	if difference == "" {
 		return nil
 	}
-	// reseedDiverged rebuilds the diverged folders on the passive server, but
-	// only on a retry, which has already checked every message for damage.
 	return errors.Join(fmt.Errorf("%w: %s", errDiffers, difference), j.reseedDiverged(ctx, diverged))
 }
 

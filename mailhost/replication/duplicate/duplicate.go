@@ -50,9 +50,8 @@ import (
 // Entry is one delivery of a message, in one folder on one server. It's either
 // visible, deleted by the user, or deduplicated (deleted by us).
 //
-// Deleted mail remains as a tombstone in mail.ExpungedFolder. Moving a message
-// also leaves a tombstone, so a delivery that the user has moved has both a
-// visible entry and a deleted one.
+// Moving a message also leaves a tombstone in mail.ExpungedFolder, so a
+// delivery that the user has moved has both a visible entry and a deleted one.
 type Entry struct {
 	Index int // for the caller's use; ignored by the rules
 
@@ -116,11 +115,10 @@ func ChooseStep(all Entries) Step {
 // splitDeliveries divides entries into older and newer deliveries, ignoring any
 // delivery whose entries have all been deduplicated.
 //
-// Deliveries are ordered by Stamp.Activation, a number that increases with each
-// failover. newer holds the latest delivery that has Stamp.Repeated set,
-// meaning that the mailbox may already have had the message. older holds every
-// delivery from an earlier activation, so two deliveries in the same activation
-// are never compared. If no delivery has Stamp.Repeated set, older is empty.
+// Deliveries are ordered by Stamp.Activation. newer holds the latest delivery
+// that has Stamp.Repeated set. older holds every delivery from an earlier
+// activation, so two deliveries in the same activation are never compared. If
+// no delivery has Stamp.Repeated set, older is empty.
 func splitDeliveries(all Entries) (older, newer Entries) {
 	var latest mail.Stamp
 	hasRemainingEntry := map[mail.Stamp]bool{}

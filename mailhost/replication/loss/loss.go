@@ -43,7 +43,7 @@ const (
 )
 
 // An Entry is one message in one folder on one server. It's either live or a
-// tombstone, which is a message kept in one of the folders for deleted mail.
+// tombstone.
 type Entry struct {
 	GUID      string // identifies the message across folders and servers
 	Folder    string
@@ -74,8 +74,7 @@ type Mailbox struct {
 	// WasInSync is set if the servers have been identical at some point since
 	// their roles last changed.
 	WasInSync bool
-	// IsSuspended is set if replication of this mailbox has been stopped until
-	// an admin decides what to do, because syncing could destroy mail. The
+	// IsSuspended is set if replication of this mailbox has been suspended. The
 	// admin may already have recovered some of the missing messages.
 	IsSuspended bool
 
@@ -231,10 +230,9 @@ func (m Mailbox) isUnexplainedDeletion(e Entry, msg message) bool {
 		// have matched in step 1.
 		return false
 	case msg.active.hasTombstone && m.IsActiveAccountedFor:
-		// The active server has a tombstone too and isn't missing any mail, so
-		// the user deleted the message before the checkpoint. The deletion was
-		// only replayed later, by someone running "doveadm backup" (Dovecot's
-		// command to make one mailbox mirror another).
+		// The active server has a tombstone too and isn't missing any mail, so the
+		// user deleted the message before the checkpoint. The deletion was only
+		// replayed later, by someone running "doveadm backup".
 		return false
 	}
 	return true

@@ -8,8 +8,7 @@ import (
 
 // Only a job may modify a mailbox, so an administrator's request, such as one
 // to recover quarantined mail, is carried out by the mailbox's next job. This
-// file stores the request and waits for the response. A round that finds a
-// pending request schedules an urgent job for the mailbox (see schedule.go).
+// file stores the request and waits for the response.
 
 // submitRequest queues req for the mailbox's next job and waits for the
 // response. Each mailbox can have only one pending request. If ctx is done

@@ -59,8 +59,6 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		return nil
 	}
 
-	// Copy is the passive copy that the report describes, and From is the copy
-	// that it's synced from.
 	report := api.CopyReport{Copy: b.PeerCopy, From: b.Copy}
 	if r.IsPeerActive {
 		report.Copy, report.From = report.From, report.Copy
@@ -88,8 +86,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
-	// Emptied means that the passive server is new, or has lost all or most of
-	// its mail. It must not get a data-through time, because that would claim
+	// An Emptied server must not get a data-through time, because that would claim
 	// that it has all older mail, and a failover would resubmit only what came
 	// after. A RolledBack server can have one, since r.Through covers only its
 	// healthy mailboxes.
@@ -98,9 +95,8 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 		addExceptions(&report, r)
 	}
 	report.Quarantine = quarantineReport(r.Quarantined)
-	// Unreplicated lists the mailboxes that exist on only one server. If the
-	// round failed or we know of no mailboxes, omit it so that the cluster
-	// keeps its previous lists, and its count of wiped mailboxes.
+	// If the round failed or we know of no mailboxes, omit Unreplicated so that
+	// the cluster keeps its previous lists, and its count of wiped mailboxes.
 	if r.Err == nil && r.Mailboxes > 0 {
 		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
 			users := r.Unreplicated[s]
@@ -132,10 +128,9 @@ func quarantineReport(all []QuarantinedMail) *api.Quarantine {
 	return quarantine.Shorten()
 }
 
-// addExceptions adds r's exceptions, the mailboxes that r.Through doesn't
-// cover, to report. A failover has to resubmit older mail for those. The report
-// also identifies the healthy mailboxes, which already have that mail and can
-// be skipped.
+// addExceptions adds r's exceptions to report. A failover has to resubmit older
+// mail for those. The report also identifies the healthy mailboxes, which
+// already have that mail and can be skipped.
 func addExceptions(report *api.CopyReport, r Result) {
 	if len(r.Exceptions) == 0 {
 		return

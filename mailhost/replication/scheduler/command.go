@@ -18,18 +18,13 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// This file routes an administrator's commands to the replication service. The
-// commands deal with suspended mailboxes, which are too damaged to replicate
-// safely, and with quarantined mail, which disappeared from the active server
-// and is being kept in a hidden folder. The administrator either recovers the
-// missing mail or accepts its loss. "Accepted" mail stays hidden for 30 days,
-// in case that was a mistake.
+// This file routes an administrator's commands to the replication service.
 //
 // On the driver, a command reaches the service through a Unix socket that only
 // root can open. On the peer, it's first forwarded over the SSH link to the
 // driver's [Control.ServePeer]. Commands never pass through the cluster,
-// because it may include a witness, a member that's there mainly to vote and
-// must not be able to read subjects or discard mail.
+// because it may include a witness, which must not be able to read subjects or
+// discard mail.
 
 // ControlService is the RPC service name used by [Control], on both the SSH
 // link and the Unix socket.

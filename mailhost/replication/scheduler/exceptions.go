@@ -24,7 +24,6 @@ import (
 // A username can also move, meaning that it's pointed at a different mailbox,
 // as when an alias is reassigned (see verify.go). While we suspect a move but
 // have yet to check (mayHaveMoved), the mailbox is an exception.
-// checkpoint.MovedAt is when we last confirmed one.
 
 // Exception is a mailbox that isn't covered by a [Result]'s data-through time.
 type Exception struct {
@@ -68,16 +67,14 @@ func (a *account) hasVanished(passive side) bool {
 	wasSeenSinceJob := a.hadFiles[passive] && !a.checkpoint.NeedsReseed // a reseed moves the files away on purpose
 	hadFiles := a.checkpoint.Fingerprints.IsKnown() || wasSeenSinceJob
 	// The message counts date from the last verified sync, when the servers
-	// matched, so either side's will do. IsBeingRemoved means that the user was
-	// removed, and we're about to archive the passive mailbox.
+	// matched, so either side's will do.
 	hadMail := a.checkpoint.Copies[local].Messages > 0 && !a.checkpoint.IsBeingRemoved
 	isOnlyOnActive := a.fingerprints[passive.Other()] != 0 && a.fingerprints[passive] == 0
 	return hadFiles && hadMail && isOnlyOnActive
 }
 
 // passiveDamage returns how much of its old mail the mailbox is known to be
-// missing on the passive server: none (Undamaged), some (RolledBack) or all
-// (Emptied).
+// missing on the passive server.
 func (a *account) passiveDamage(passive side) replication.Damage {
 	if a.hasVanished(passive) { // don't wait for a job to record it, which can take minutes on a large server
 		return replication.Emptied

@@ -16,18 +16,17 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A server that becomes active assigns IMAP UIDs from a new range, called a UID
-// block, so that it can't reuse any that the other server assigned. In
-// activation n, the driver starts at block 2n and its peer at 2n+1. The driver
-// normally tells both servers in advance which block to use next.
+// A server that becomes active assigns IMAP UIDs from a new block, so that it
+// can't reuse any that the other server assigned. In activation n, the driver
+// starts at block 2n and its peer at 2n+1. The driver normally tells both
+// servers in advance which block to use next.
 //
-// This file runs on the peer, which is called the follower here (no relation to
-// a Raft follower). If the follower misses an activation and comes back while
-// the driver is down, it could become active with an old block. To prevent
-// that, it also polls the cluster member on its own host for the activation
-// number. The driver tells it which database copy to ask about in a Greeting
-// RPC, which is saved in peerFile. That can arrive at any time, so each poll
-// rereads the file.
+// This file runs on the follower (no relation to a Raft follower). If the
+// follower misses an activation and comes back while the driver is down, it
+// could become active with an old block. To prevent that, it also polls the
+// cluster member on its own host for the activation number. The driver tells it
+// which database copy to ask about in a Greeting RPC, which is saved in
+// peerFile. That can arrive at any time, so each poll rereads the file.
 
 // CopyID identifies a database copy in the cluster.
 type CopyID struct {

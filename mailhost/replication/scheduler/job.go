@@ -26,17 +26,15 @@ type account struct {
 	knownSince time.Time
 	isUnlisted bool // missing from Dovecot's latest user list
 
-	// Set by each survey (survey.go). The arrays are indexed by side. hadFiles
-	// lets hasVanished tell lost files from ones that never existed, and a
-	// successful job clears it.
+	// Set by each survey (survey.go). hadFiles lets hasVanished tell lost files
+	// from ones that never existed, and a successful job clears it.
 	fingerprints fingerprints
 	changedAt    time.Time // start of the last round that found a new fingerprint on the active server
 	hadFiles     [2]bool   // a survey found the files, or found their disk unmounted
 	isUnmounted  [2]bool   // a disk that may hold the mailbox's files isn't mounted
 
-	// The user database can point a username at a different mailbox at any
-	// time. While pathDoubtedAt is after pathVerifiedAt, we assume that it may have
-	// (see verify.go).
+	// While pathDoubtedAt is after pathVerifiedAt, we assume that the name may
+	// point at a different mailbox (see verify.go).
 	pathVerifiedAt time.Time // when the name last resolved to checkpoint.Locations on the active server
 	pathDoubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
 
@@ -47,8 +45,8 @@ type account struct {
 	startedAt         time.Time
 	startFingerprints fingerprints
 
-	// Set by endJob. Each round also advances checkpoint.Through, the
-	// data-through time, while the fingerprints are unchanged.
+	// Set by endJob. Each round also advances checkpoint.Through while the
+	// fingerprints are unchanged.
 	checkpoint replication.Summary
 	state      replication.State
 	err        error // nil unless the last job failed
@@ -73,11 +71,10 @@ type account struct {
 
 var errSlow = errors.New("sync is slow or stalled")
 
-// startJob runs a job for a in a new goroutine. Each priority (urgent,
-// background or bulk) has a fixed number of slots for concurrent jobs, and the
-// job takes one of kind's. When it finishes, the goroutine updates a and sends
-// on p.ended, so that runJobs can free the slot. The send can't block, because
-// the channel has room for every slot.
+// startJob runs a job for a in a new goroutine. The job takes one of kind's
+// slots. When it finishes, the goroutine updates a and sends on p.ended, so
+// that runJobs can free the slot. The send can't block, because the channel has
+// room for every slot.
 func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current round) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -154,10 +151,6 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	a.isRunning, a.endedAt = false, time.Now()
 	a.checkpoint, a.state, a.err, a.failedOnBadFile = r.Summary, r.State, r.Err, r.IsBadFile
 
-	// IsLocated means that the job looked up the paths on both servers, or
-	// found that one of them doesn't know the user. That postpones the next
-	// routine lookup. IsPathVerified means that no mail can be arriving at a
-	// path that our surveys don't cover.
 	if r.IsLocated {
 		a.locatedAt = started.began
 	}
@@ -175,10 +168,9 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 	if r.State == replication.Done {
 		a.hadFiles, a.maxCopied, a.unchangedInActivation = [2]bool{}, 0, started.activation
 	}
-	// A job that finds an initial sync to be large returns Postponed, if the
-	// request allows it (MayPostpone). The mailbox then keeps bulk priority
-	// until the checkpoint records a verified push to the passive server
-	// (IsRecorded), and no reseed is waiting to start.
+	// A mailbox whose job was postponed keeps bulk priority until the checkpoint
+	// records a verified push to the passive server (IsRecorded), and no reseed is
+	// waiting to start.
 	isLarge := a.needsBulkSync || r.State == replication.Postponed
 	needsFullCopy := !a.checkpoint.Copies[started.passive].IsRecorded || a.checkpoint.NeedsReseed
 	a.needsBulkSync = isLarge && needsFullCopy && !a.isDisabled()

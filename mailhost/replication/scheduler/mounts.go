@@ -15,9 +15,9 @@ import (
 //
 // Mailboxes can also disappear while all mounts look fine, for example if an
 // empty disk was mounted. This file detects such a mass loss, and the next
-// survey records it in a file on the active server. That server's watchdog,
-// which monitors its services and disks, reports either a missing disk or a
-// mass loss to the cluster, which then fails over.
+// survey records it in a file on the active server. That server's watchdog
+// reports either a missing disk or a mass loss to the cluster, which then fails
+// over.
 
 // minConfirmedLosses is the number of lost mailboxes that jobs must confirm
 // before we declare a mass loss. If fewer than that are lost, jobs must confirm
@@ -51,12 +51,10 @@ func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
 			continue
 		}
 
-		// A job confirms the loss either by finding the mailbox empty or by
-		// failing, as it does if Dovecot isn't allowed to recreate the mailbox.
-		// A failed job sets MassLossAt if mostMailboxesMissing (removed.go), a
-		// less strict check than this one, suspects a mass loss. It stays set
-		// until the files are back. A suspended mailbox's job may fail just
-		// because of the suspension, so that confirms nothing.
+		// A job confirms the loss either by finding the mailbox empty or by failing,
+		// as it does if Dovecot isn't allowed to recreate the mailbox. A suspended
+		// mailbox's job may fail just because of the suspension, so that confirms
+		// nothing.
 		hasFailed := !a.checkpoint.MassLossAt.IsZero() && !a.checkpoint.IsSuspended
 		if isEmptied || hasFailed {
 			confirmed++

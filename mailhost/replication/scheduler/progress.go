@@ -11,15 +11,11 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// This file tracks the progress of running jobs. A sync can take days, so jobs
-// have an idle timeout rather than a deadline.
+// This file tracks the progress of running jobs.
 //
 // Each account has one meter, which all of its jobs update in turn. Its
 // StallDuration and HasTransferred describe the current job, while Size and
-// Copied carry over, and tell administrators how far seeding has got. An
-// initial sync sets them to the mailbox's size in bytes on the active and
-// passive server, respectively. All sync traffic is then added to Copied, so it
-// can exceed Size.
+// Copied carry over, and tell administrators how far seeding has got.
 
 // rateWindow is the minimum period over which the seeding rate is averaged,
 // once seeding has run that long.

@@ -33,8 +33,6 @@ func mostMailboxesMissing(all []*account, active side) bool {
 		// A mailbox only counts if it has been synced (Through is set) and had
 		// mail on the active server at its last sync.
 		hadMail := a.checkpoint.Copies[active].Messages > 0 && !a.checkpoint.Through.IsZero()
-		// MassLossAt is when the mailbox's job first failed while this function
-		// was returning true. It stays set until the mailbox's files are back.
 		isOldLoss := !a.checkpoint.MassLossAt.IsZero() && time.Since(a.checkpoint.MassLossAt) > massLossTTL
 		switch {
 		case !hadMail || isOldLoss: // the mailbox counts as neither intact nor missing

@@ -18,9 +18,8 @@ type Result struct {
 	// Mailboxes counts all accounts, including disabled ones.
 	Mailboxes int
 	Waiting   int // mailboxes that haven't failed, but were never synced or are more than slowThreshold (a minute) behind
-	// Through is the data-through time: the passive server has all mail that
-	// the Healthy mailboxes received before this time. It is zero if no mailbox
-	// is healthy.
+	// Through is the data-through time of the Healthy mailboxes. It is zero if no
+	// mailbox is healthy.
 	Through     time.Time
 	Healthy     []string
 	Exceptions  []Exception       // mailboxes that Through doesn't cover
@@ -69,9 +68,7 @@ type Failure struct {
 	Err     error
 }
 
-// QuarantinedMail counts one mailbox's quarantined messages. These disappeared
-// from the active server with no sign of a deletion, and are kept until an
-// administrator decides whether to recover them.
+// QuarantinedMail counts one mailbox's quarantined messages.
 type QuarantinedMail struct {
 	Mailbox  string
 	Messages int
@@ -93,9 +90,6 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
 
 	stats := seedStats{total: len(p.accounts)}
-	// A mailbox is suspended when syncing it could destroy mail. If the active
-	// server has lost most of its mailboxes, as with a missing disk,
-	// blameMassLoss reports that instead of each suspended mailbox's own error.
 	loss := p.detectMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		a := p.accounts[user]
@@ -131,16 +125,13 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			r.Waiting++
 		}
 
-		// Damage ranges from Undamaged through RolledBack (some mail is
-		// missing) to Emptied (all of it is). A single mailbox can raise the
-		// server's level only to RolledBack.
+		// A single mailbox can raise the server's level only to RolledBack.
 		damage := a.passiveDamage(passive)
 		r.Damage = max(r.Damage, min(damage, replication.RolledBack))
 		switch {
 		case damage == replication.Emptied:
 			stats.isLoneReseed = stats.emptied == 0 && p.seeded[passive] && a.isReseeding(passive)
 			stats.emptied++
-		// PushActivation is the activation of the last sync, or zero if there was none.
 		case a.checkpoint.PushActivation == 0:
 			stats.neverSynced++
 		default: // already seeded, even if it has been rolled back since
@@ -184,7 +175,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 }
 
 // seedStats holds the mailbox counts that decide whether the passive server is
-// seeded, meaning that it has received the users' existing mail.
+// seeded.
 type seedStats struct {
 	total   int // including disabled accounts
 	enabled int

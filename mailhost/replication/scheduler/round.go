@@ -46,11 +46,10 @@ func (r round) waitsForJobs() bool { return r.length == 0 }
 // error only if the whole round failed. Failures of individual mailboxes are
 // recorded in their accounts.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	// p.closedRound records that a round completed while the active server was
-	// closed to users and had no sessions. It lets the first round after a
-	// switchover exempt mailboxes from the UID bump (see uidbump.go). No later
-	// round may use it, so clear it unless we're still in the same final phase,
-	// where another round can start before the cluster has acted on our report.
+	// p.closedRound lets the first round after a switchover exempt mailboxes from
+	// the UID bump (see uidbump.go). No later round may use it, so clear it unless
+	// we're still in the same final phase, where another round can start before
+	// the cluster has acted on our report.
 	lastClosed := p.closedRound
 	if staysClosed := roles.FinalPhaseDeadline != 0 && roles.Activation == lastClosed.activation; !staysClosed {
 		p.closedRound = closedRound{}
@@ -69,9 +68,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 
 	// p.accounts is nil until a round first fills it in.
 	isFirstRound := p.accounts == nil
-	// A newly installed driver doesn't know about disabled accounts, which
-	// Dovecot may not list, so add those in the peer's saved list of mailboxes
-	// (its roster). adoptRoster sets p.hasAdoptedRoster once it succeeds.
+	// A newly installed driver doesn't know about disabled accounts, which Dovecot
+	// may not list, so add those in the peer's saved list of mailboxes (its
+	// roster).
 	if err == nil && p.usesFingerprints && !p.hasAdoptedRoster {
 		err = p.adoptRoster(ctx)
 	}
@@ -160,10 +159,7 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions b
 }
 
 // announceRole tells side s how long to stay closed to users, and which block
-// (range) of IMAP UIDs to use when it's active. Both are enforced by our hook,
-// which Dovecot runs before each login and delivery. readRoles sets
-// p.closedUntil, which is only in the future during a switchover's final phase
-// and briefly afterwards.
+// of IMAP UIDs to use when it's active.
 func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	activation, closedFor := roles.Activation, time.Until(p.closedUntil[s])
 	// Role(s) means that s is active. A passive server is given the block for

@@ -9,10 +9,8 @@ import (
 // This file decides which mailboxes get a job in each round, and how many jobs
 // run concurrently.
 //
-// A round starts jobs for current.length, and then drops what's left in its
-// queues. The next round chooses again. If the length is zero
-// (current.waitsForJobs), as in SynchronizeOnce and a switchover's final phase,
-// the round lasts until all jobs have finished.
+// When its time is up, a round drops what's left in its queues. The next round
+// chooses again.
 //
 // A mailbox that fails, or has no fingerprints to reveal changes, is polled
 // with jobs. The delay between them, account.backoff, grows with each job: 1/4
@@ -74,7 +72,6 @@ func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 		isNewFailure := a.err != nil && a.backoff < current.length
 		shouldRetrySoon := isNewFailure && !a.checkpoint.NeedsReseed
 		isUrgent := isWatched || shouldRetrySoon
-		// PushActivation is the activation in which the mailbox was last synced.
 		wasSynced := a.checkpoint.PushActivation != 0
 
 		switch {

@@ -8,10 +8,10 @@ import (
 
 // The cluster must not fail over to a server that hasn't been seeded with the
 // users' existing mail, because it retains only recent messages for
-// resubmission (the Safety Net). A round that fails entirely, for example
-// because it can't list the users, tells us nothing about the passive server.
-// We therefore treat a server as empty until a round proves otherwise, and save
-// that state across restarts.
+// resubmission. A round that fails entirely, for example because it can't list
+// the users, tells us nothing about the passive server. We therefore treat a
+// server as empty until a round proves otherwise, and save that state across
+// restarts.
 
 const seededFile = "seeded"
 

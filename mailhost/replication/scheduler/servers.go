@@ -13,8 +13,7 @@ import (
 )
 
 // side identifies one of the two servers: local, where this service runs, or
-// its peer. Sides don't change when the servers swap their active and passive
-// roles.
+// its peer.
 type side = replication.Side
 
 const local, peer = replication.Local, replication.Peer
@@ -46,8 +45,8 @@ type dovecots struct {
 	peer      atomic.Pointer[remote.Peer]
 }
 
-// Execute runs a doveadm command on side s. UsesTunnel marks a "doveadm sync",
-// which needs a port forwarded to the other server even when it runs locally.
+// Execute runs a doveadm command on side s. A "doveadm sync" (UsesTunnel) needs
+// a port forwarded to the other server even when it runs locally.
 func (d *dovecots) Execute(ctx context.Context, s side, c doveadm.Command) ([]byte, error) {
 	switch {
 	case s == peer:

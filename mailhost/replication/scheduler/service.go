@@ -315,7 +315,7 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	roles.CatchUpDeadline, roles.FinalPhaseDeadline = 0, 0 // a one-off run can't prepare a switchover
 
 	// A damaged mailbox takes two rounds: one to report the damage, and one to
-	// reseed it. A length of zero makes each round wait for all its jobs.
+	// reseed it.
 	r, err := p.synchronize(ctx, roles, 0)
 	if err == nil && r.needsReseed() {
 		r, err = p.synchronize(ctx, roles, 0)

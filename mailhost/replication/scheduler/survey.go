@@ -8,10 +8,9 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// fingerprints holds one mailbox's fingerprint on each server. A fingerprint is
-// a hash that changes when the mailbox's index files do, and is zero if they're
-// missing (see doveadm.Fingerprint). Rounds use them to detect changes, because
-// querying Dovecot about every mailbox would be too expensive.
+// fingerprints holds one mailbox's fingerprint on each server. Rounds use them
+// to detect changes, because querying Dovecot about every mailbox would be too
+// expensive.
 type fingerprints = replication.Fingerprints
 
 // surveyMailboxes refreshes the fingerprints of all mailboxes on both servers.
@@ -20,9 +19,8 @@ type fingerprints = replication.Fingerprints
 // most mailboxes seem to be gone from the active server. It detects a login
 // storm too.
 func (p *Pair) surveyMailboxes(ctx context.Context, all []*account, current *round) error {
-	// A location holds the mailbox's directories on one server, and is empty
-	// until a job has looked them up. We send empty ones too, so both lists are
-	// in the order of all.
+	// A location is empty until a job has looked it up. We send empty ones too, so
+	// both lists are in the order of all.
 	//
 	// Loss is only set once earlier surveys and jobs have confirmed that the
 	// active server lost most of its mailboxes. That takes more evidence than

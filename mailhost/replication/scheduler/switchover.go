@@ -20,8 +20,8 @@ import (
 //     (checkPassiveUsers).
 //  2. The final round runs with the active server closed to users, and syncs
 //     the remaining changes. Its report lists when Dovecot last compared each
-//     mailbox (listCompared), so that the cluster needn't resubmit (deliver
-//     again) earlier mail to the new active server.
+//     mailbox (listCompared), so that the cluster needn't resubmit earlier mail
+//     to the new active server.
 
 const (
 	// switchInterval is how often we ask the cluster for the servers' roles
@@ -73,10 +73,6 @@ func (p *Pair) hasCaughtUp() bool {
 // needsCatchUp reports whether the catch-up should keep waiting for this
 // mailbox. It returns false if the mailbox is nearly in sync, but also if
 // waiting is unlikely to help.
-//
-// checkpoint.Through is when the mailbox was last in sync. It's advanced by a
-// job, or by a round that finds the mailbox unchanged. startedAt and endedAt
-// refer to the latest job.
 func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 	switch {
 	case a.isDisabled():
@@ -109,7 +105,7 @@ func (a *account) needsCatchUp(catchUpBegan time.Time) bool {
 // lists. Fingerprints can't show that an account is missing from the passive
 // server, which would bounce its mail after the switchover, but a job will fail
 // and report it. If the users can't be listed, we carry on and leave it to that
-// server's watchdog (its health monitor) to report.
+// server's watchdog to report.
 func (p *Pair) checkPassiveUsers(ctx context.Context, accounts []*account, current round) {
 	passiveUsers, err := p.server(current.passive).ListUsers(ctx)
 	if err != nil {
@@ -151,10 +147,8 @@ func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 	defer p.mu.Unlock()
 	for _, user := range r.Healthy {
 		a := p.accounts[user]
-		// Quarantined messages vanished from the active server without being
-		// deleted. And if a mailbox was found damaged after this one's last job
-		// started, the cause (such as a snapshot restore) may have affected
-		// both.
+		// If a mailbox was found damaged after this one's last job started, the cause
+		// (such as a snapshot restore) may have affected both.
 		mayHaveLostMail := a.checkpoint.Quarantined > 0 || a.startedAt.Before(p.damage.FoundAt)
 		if a.comparedAfter != 0 && !mayHaveLostMail {
 			compared = append(compared, api.ComparedMailbox{Mailbox: user, After: a.comparedAfter})

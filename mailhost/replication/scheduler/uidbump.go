@@ -12,10 +12,7 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// A user's first login after an activation triggers a UID bump. Our hook, which
-// Dovecot runs before each login and delivery, moves the mailbox's next IMAP
-// UIDs into a new range (a block), so that the new server can't reuse any that
-// the old one assigned.
+// A user's first login after an activation triggers a UID bump.
 //
 // The bump accounts for most of that login's cost, so this file avoids it where
 // possible. After a switchover, a mailbox is exempt if the old server hasn't
@@ -91,17 +88,15 @@ func (p *Pair) grantExemptions(ctx context.Context, all []*account, current roun
 
 	p.mu.Lock()
 	for _, a := range all {
-		// Condition 3: the last job succeeded, and the survey shows no change
-		// or delivery since. An exemption is a digest of the username and one
-		// server's folder counters, such as the next UID, so each server has
-		// its own. It's empty unless that server had all of the other's UIDs at
-		// the last sync.
+		// Condition 3: the last job succeeded, and the survey shows no change or
+		// delivery since. Each server has its own exemption, a digest of the username
+		// and its folder counters. It's empty unless that server had all of the
+		// other's UIDs at the last sync.
 		exemption := a.checkpoint.Copies[current.active].Exemption
 		isInSync := exemption != "" && a.err == nil && a.isUnchanged()
-		// Condition 4. BumpedIn is the last activation in which the server that
-		// was then active bumped the mailbox. The old server, now passive, must
-		// have done so in the previous activation, or been granted an exemption
-		// then that still matches its counters.
+		// Condition 4. The old server, now passive, must have bumped the mailbox in
+		// the previous activation, or been granted an exemption then that still
+		// matches its counters.
 		noBumpDue := a.checkpoint.BumpedIn == previous || lastGrant.has(previous, a.checkpoint.Copies[current.passive].Exemption)
 		if isInSync && noBumpDue {
 			next.Exemptions = append(next.Exemptions, exemption)

@@ -36,8 +36,7 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 // each side where it found the files. Jobs set IsOnlyCopy if they've never
 // completed a sync, or the other side has since lost everything.
 func (a *account) isOnlyOn(s side) bool {
-	// IsRecorded means that Messages holds the count from a verified sync. If a
-	// disk isn't mounted, assume that the files are on it.
+	// If a disk isn't mounted, assume that the files are on it.
 	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
 	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
 
