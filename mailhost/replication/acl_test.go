@@ -37,7 +37,7 @@ func TestFailedPushLeavesNoInheritedACL(t *testing.T) {
 	f, _ := j.readFolders(t.Context())
 
 	if err := j.push(t.Context(), f, nil, fullPush); !errors.Is(err, broken) || isShared != [2]bool{} {
-		t.Errorf("got %v, and the folder is shared on %v", err, isShared)
+		t.Errorf("got error %v and sharing %v, want the sync's error and no sharing", err, isShared)
 	}
 }
 
@@ -52,6 +52,6 @@ func TestMergeRemovesAnACLLeftByAnInterruptedPush(t *testing.T) {
 		return broken
 	}
 	if err := j.keepingACLs(t.Context(), f, spreadACL); !errors.Is(err, broken) || isShared != [2]bool{} {
-		t.Errorf("got %v, and the folder is shared on %v", err, isShared)
+		t.Errorf("got error %v and sharing %v, want the sync's error and no sharing", err, isShared)
 	}
 }

@@ -201,10 +201,10 @@ func TestCountersShowAServerThatWasRolledBack(t *testing.T) {
 		return status{"INBOX": {Name: "INBOX", GUID: guid, UIDNext: next, HighestModSeq: modSeq}}
 	}
 	if !inbox("1", 5, 8).isBehind(inbox("1", 5, 9)) {
-		t.Error("a change of flags was undone unnoticed")
+		t.Error("isBehind missed a rolled-back flag change")
 	}
 	if inbox("2", 1, 1).isBehind(inbox("1", 1, 1)) {
-		t.Error("an inbox that was never used counts as lost when Dovecot replaces it")
+		t.Error("isBehind = true after Dovecot replaced an unused inbox")
 	}
 }
 
@@ -215,20 +215,20 @@ func TestOnlyUIDsShowThatExpungedWasRolledBack(t *testing.T) {
 	was := expunged(5, 5<<32)
 
 	if expunged(6, 3).isBehind(was) {
-		t.Error("what Dovecot 2.4 reports after a deletion counts as damage")
+		t.Error("isBehind = true for the counters that Dovecot 2.4 reports after a deletion")
 	}
 	if !expunged(4, 3).isBehind(was) {
-		t.Error("an older state is not noticed")
+		t.Error("isBehind missed a rollback of Expunged")
 	}
 }
 
 func TestConflictIsOneUIDForTwoMessages(t *testing.T) {
 	onActive := parseMailbox(Local, "INBOX/1=x INBOX/2=y")
 	if hasUIDConflict(append(parseMailbox(Peer, "INBOX/1=x"), onActive...)) {
-		t.Error("new mail is a conflict")
+		t.Error("new mail was reported as a UID conflict")
 	}
 	if !hasUIDConflict(append(parseMailbox(Peer, "INBOX/2=z"), onActive...)) {
-		t.Error("y and z with one UID are no conflict")
+		t.Error("y and z share a UID, but no conflict was reported")
 	}
 }
 
@@ -252,7 +252,7 @@ func TestRestoringPassiveServerDoesNotResurrectDeletedFolder(t *testing.T) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
 	if len(f.passiveOnly) != 1 || f.passiveOnly[0].GUID != "z" {
-		t.Errorf("the passive server's own mail is %+v, want only z, which came later", f.passiveOnly)
+		t.Errorf("mail only on the passive server = %+v, want just z, which arrived later", f.passiveOnly)
 	}
 }
 
@@ -261,7 +261,7 @@ func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T)
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	r := checkpoint{Folders: statusBySide{was, was}, FormerFolders: []folder{{GUID: "Old", UIDNext: 2}}}
 	if f := r.evaluate(statusBySide{}, parseMailbox(Peer, "Old/1=x"), Local, false); len(f.lost[Local]) != 1 {
-		t.Errorf("the empty active server has lost %+v, want x", f.lost[Local])
+		t.Errorf("lost on the empty active server = %+v, want x", f.lost[Local])
 	}
 }
 
@@ -290,7 +290,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 	r := checkpoint{Folders: statusBySide{inbox(1), inbox(1)}}
 	for next, want := range map[number]bool{1: false, 2: true, uidBlock: false} {
 		if got := r.evaluate(statusBySide{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local, false).isDamaged(Peer); got != want {
-			t.Errorf("the passive server lacks UID 1, and has UIDNEXT %d: damaged is %t, want %t", next, got, want)
+			t.Errorf("passive server is missing UID 1 and has UIDNEXT %d: damaged = %t, want %t", next, got, want)
 		}
 	}
 }
@@ -298,7 +298,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 func TestLossIsFoundWithoutACheckpoint(t *testing.T) {
 	all := append(parseMailbox(Local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(Peer, "INBOX/2=y")...)
 	if f := new(checkpoint).evaluate(statusBySide{}, all, Local, false); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
-		t.Errorf("the passive server has lost %+v, want only x", f.lost[Peer])
+		t.Errorf("lost on the passive server = %+v, want only x", f.lost[Peer])
 	}
 }
 

@@ -53,7 +53,7 @@ func takeSteps(t *testing.T, all copies) copies {
 			all[i] = m
 		}
 	}
-	t.Fatal("the steps do not end")
+	t.Fatal("deduplication didn't terminate")
 	return nil
 }
 

@@ -60,7 +60,7 @@ func TestActiveServerDecidesWhetherAMailboxIsUnusable(t *testing.T) {
 
 		r := newMailbox(t, servers, checkpoint{}).Replicate(t.Context(), Request{Activation: 1, Active: Peer, Meter: new(Meter)})
 		if r.State != c.want {
-			t.Errorf("%s: the state is %d, want %d", name, r.State, c.want)
+			t.Errorf("%s: state = %d, want %d", name, r.State, c.want)
 		}
 	}
 }
@@ -71,10 +71,10 @@ func TestDisabledAccountKeepsOnlyFingerprintsThatItStillHas(t *testing.T) {
 		m := newMailbox(t, failAlways(denied), checkpoint{PushActivation: 1, Fingerprints: recorded})
 		r := m.Replicate(t.Context(), Request{Activation: 1, Fingerprints: seen, MustLocate: true, Meter: new(Meter)})
 		if r.Summary.Fingerprints != want {
-			t.Errorf("after a look that has found %v, the fingerprints are %v", seen, r.Summary.Fingerprints)
+			t.Errorf("after a survey that found %v, got the wrong fingerprints %v", seen, r.Summary.Fingerprints)
 		}
 		if !r.IsLocated {
-			t.Error("the denial does not count as a check")
+			t.Error("IsLocated = false for a denied user, want true")
 		}
 	}
 }
@@ -84,7 +84,7 @@ func TestVanishedFilesAreRecordedEvenIfTheJobFails(t *testing.T) {
 	m.Replicate(t.Context(), Request{Activation: 1, HasPassiveVanished: true, Meter: new(Meter)})
 
 	if got := ReadSummary(m.site.Files, m.user).Copies[Peer].Damage; got != Emptied {
-		t.Errorf("the damage is %d", got)
+		t.Errorf("damage = %d, want Emptied", got)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestVanishedFilesDoNotHideASwapOfRoles(t *testing.T) {
 
 	got := loadCheckpoint(m.site.Files, m.user).mailboxState
 	if got.Phase != suspended || got.IsOverReseedLimit || got.Passive != Peer || got.Damage != Emptied {
-		t.Errorf("the state is %+v; want the peer emptied, without the other server's reseed or limit", got)
+		t.Errorf("state = %+v, want the peer emptied, without the other server's reseed or limit", got)
 	}
 }
 
@@ -105,10 +105,10 @@ func TestOnlyALargeInitialSyncIsPostponed(t *testing.T) {
 		j := newMailbox(t, servers, checkpoint{}).newJob(Request{MayPostpone: true, Meter: new(Meter)})
 
 		if err := j.measureInitialSync(t.Context(), statusBySide{Local: {"INBOX": {Messages: 1}}}); err != want {
-			t.Errorf("a copy of %d bytes ends with %v", bytes, err)
+			t.Errorf("initial sync of %d bytes: unexpected result %v", bytes, err)
 		}
 		if got := j.Meter.Size.Load(); got != int64(bytes) {
-			t.Errorf("the meter has %d of %d bytes", got, bytes)
+			t.Errorf("meter size = %d bytes, want %d", got, bytes)
 		}
 	}
 }
@@ -118,7 +118,7 @@ func TestFullDiskDoesNotTurnAPostponementIntoAFailure(t *testing.T) {
 	j := newMailbox(t, servers, checkpoint{}).newJob(Request{Meter: new(Meter)})
 
 	if err := j.explainFullDisk(t.Context(), errPostponed); classify(err) != Postponed {
-		t.Errorf("a postponed job ends with %q", err)
+		t.Errorf("postponed job returned %q, want errPostponed", err)
 	}
 	if err := j.explainFullDisk(t.Context(), broken); err == error(broken) {
 		t.Error("a real failure doesn't mention the full disk")
@@ -136,7 +136,7 @@ func TestLongPushRenewsItsLease(t *testing.T) {
 		stop()
 
 		if saved := loadCheckpoint(m.site.Files, m.user); time.Since(saved.UnfinishedPush.SeenAt) > pushLease {
-			t.Error("mail that the push removes now would not return after a failover")
+			t.Error("push lease wasn't renewed, so mail removed now wouldn't be restored after a failover")
 		}
 	})
 }
@@ -184,10 +184,10 @@ func TestMovedNameIsInSyncOnlyAsOfItsLastVerification(t *testing.T) {
 	request := Request{Activation: 1, UsesFingerprints: true, MustLocate: true, Through: time.Now(), PathVerifiedAt: verifiedAt, Meter: new(Meter)}
 	got := m.Replicate(t.Context(), request).Summary
 	if !got.Through.Equal(verifiedAt) {
-		t.Errorf("the name is complete until %v after its verification", got.Through.Sub(verifiedAt))
+		t.Errorf("Through is %v after the path was verified, want 0", got.Through.Sub(verifiedAt))
 	}
 	if got.MovedAt.IsZero() {
-		t.Error("the move is not recorded")
+		t.Error("MovedAt wasn't set")
 	}
 }
 

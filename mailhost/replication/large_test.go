@@ -23,7 +23,7 @@ func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
 		}
 		expect := func(want int32, when string) {
 			if synctest.Wait(); begun.Load() != want {
-				t.Errorf("%d listings have begun %s, want %d", begun.Load(), when, want)
+				t.Errorf("%d listings started %s, want %d", begun.Load(), when, want)
 			}
 		}
 
@@ -81,12 +81,12 @@ func TestDailyScansAreSpreadOverTheDay(t *testing.T) {
 			}
 		}
 		if readings != 1 {
-			t.Fatalf("%s was read %d times in a day", j.user, readings)
+			t.Fatalf("%s was scanned %d times in a day, want 1", j.user, readings)
 		}
 	}
 
 	if slices.Max(byHour[:]) > 2*users/len(byHour) {
-		t.Errorf("the readings of each hour are %v", byHour)
+		t.Errorf("scans aren't spread evenly over the hours: %v", byHour)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestOnlyAnEmptyFolderVanishesWithoutAListing(t *testing.T) {
 	inbox := folder{Name: "INBOX", GUID: "i", UIDNext: 3, Messages: 2}
 	expunged := folder{Name: "Expunged", GUID: "e", UIDNext: 1, IsExpunged: true}
 	for name, c := range map[string]struct {
-		recorded, copied number // messages of the folder
+		recorded, copied number // number of messages in the folder
 		lost, tombstones number
 		want             bool
 	}{
@@ -111,7 +111,7 @@ func TestOnlyAnEmptyFolderVanishesWithoutAListing(t *testing.T) {
 		inbox.Messages -= c.lost
 		expunged.UIDNext, expunged.Messages = 1+c.tombstones, c.tombstones
 		if got := (status{"INBOX": inbox, "Expunged": expunged}).mayHaveLostMail(was, passive); got != c.want {
-			t.Errorf("%s: a listing is needed: %v, want %v", name, got, c.want)
+			t.Errorf("%s: needs listing = %v, want %v", name, got, c.want)
 		}
 	}
 }

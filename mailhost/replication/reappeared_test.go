@@ -35,7 +35,7 @@ func TestOnlyRenumberingLeftoversAreRemoved(t *testing.T) {
 			}
 		}
 		if !slices.Equal(got, c.want) {
-			t.Errorf("%s: the UIDs %v go, want %v", name, got, c.want)
+			t.Errorf("%s: removed UIDs %v, want %v", name, got, c.want)
 		}
 	}
 }

@@ -94,7 +94,7 @@ func TestEachRuleDecidesACase(t *testing.T) {
 
 	for i := range len(isNeeded) {
 		if !isNeeded[i] {
-			t.Errorf("no case needs row %d of the table", i+1)
+			t.Errorf("no test case depends on row %d of the table", i+1)
 		}
 	}
 }

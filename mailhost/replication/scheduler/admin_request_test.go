@@ -50,14 +50,14 @@ func TestSecondCommandLeavesTheFirstOneAlone(t *testing.T) {
 		p.enqueueRequest(replication.RecoverMissing)
 		second, _ := p.service.submitRequest(context.Background(), AdminRequest{User: modelUser, Action: replication.AcceptLoss})
 		if !strings.Contains(second.Failure, "another command") {
-			t.Errorf("the second command gets %+v", second)
+			t.Errorf("second command got %+v, want a failure that mentions another command", second)
 		}
 		p.runRounds()
 		p.expect(local, "Work", 5)
 	})
 }
 
-// An activation's first job fails before it gets to the request.
+// An activation's first job fails before it reaches the request.
 func TestRequestForADisabledAccountGetsAResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newRemovalSite(t)
@@ -70,7 +70,7 @@ func TestRequestForADisabledAccountGetsAResponse(t *testing.T) {
 			_, _ = s.synchronize(t.Context(), Roles{Activation: s.activation}, testRound)
 		})
 		if got, _ := s.submitRequest(t.Context(), AdminRequest{User: "kim", Action: replication.ListMissing}); got.Failure == "" {
-			t.Errorf("the answer is %+v, want a failure", got)
+			t.Errorf("got answer %+v, want a failure", got)
 		}
 		s.running.Wait()
 	})

@@ -83,7 +83,7 @@ func TestAliasesFollowTheOwnerOfTheirMailbox(t *testing.T) {
 
 				r := p.runRounds()
 				if !r.isAllClear() || !r.IsSeeded || len(r.Healthy) != 3 || r.Seeding.Mailboxes+len(r.Unreplicated[local]) > 0 {
-					p.t.Errorf("the result is %+v", r)
+					p.t.Errorf("got %+v, want a seeded server and three healthy names", r)
 				}
 				if len(p.syncs) != 1 || p.syncs[modelUser] == 0 {
 					p.t.Errorf("syncs by name: %v", p.syncs)
@@ -94,7 +94,7 @@ func TestAliasesFollowTheOwnerOfTheirMailbox(t *testing.T) {
 			p.saveTo("Work")
 			time.Sleep(2 * checkInterval)
 			if r := p.runRounds(); len(r.Healthy) > 0 {
-				p.t.Errorf("%s count as in sync while their mailbox fails", strings.Join(r.Healthy, ", "))
+				p.t.Errorf("%s reported as in sync while their mailbox is failing", strings.Join(r.Healthy, ", "))
 			}
 		})
 	}
@@ -135,7 +135,7 @@ func TestAliasOfAFailingMailboxDoesNotDelayASwitchover(t *testing.T) {
 			time.Sleep(time.Minute)
 			p.service.catchUpBegan = time.Now()
 			if p.service.hasCaughtUp() {
-				p.t.Error("the catch-up is over before the owner's job has run")
+				p.t.Error("catch-up ended before the owner's job ran")
 			}
 			if r := p.runRounds(); len(r.Failed) == 0 || !p.service.hasCaughtUp() {
 				p.t.Errorf("the catch-up is still waiting; failures: %v", r.Failed)

@@ -183,7 +183,7 @@ func (h *history) recordDamage(s side, before []listedMessage) {
 	}
 
 	h.maySuspend = true
-	if s == h.active { // a passive server raises its UIDs before it is used again
+	if s == h.active { // a passive server bumps its UIDs before it's used again
 		clear(h.uids)
 	}
 	for n, l := range h.letters {
@@ -205,7 +205,7 @@ func (a *audit) recordQuarantine() {
 
 func (a *audit) recordRecovery(reason error) {
 	if !a.maySuspend {
-		a.fail("the mailbox needs an administrator without a cause: %v", reason)
+		a.fail("mailbox needs an admin's decision for no reason: %v", reason)
 	}
 	for _, l := range a.letters {
 		if l.fate == deleted {
@@ -225,7 +225,7 @@ func (h *history) checkCompleteRound(before []listedMessage, isUndisturbed bool)
 	onActive, onPassive := h.list(h.active), h.list(h.active.Other())
 	for _, m := range before {
 		if slices.Contains(onActive, m) && !slices.ContainsFunc(onPassive, m.isAt) {
-			h.fail("the passive server is reported complete, but lacks %v", m)
+			h.fail("passive server was reported in sync, but is missing %v", m)
 		}
 	}
 	if !isUndisturbed {
@@ -233,7 +233,7 @@ func (h *history) checkCompleteRound(before []listedMessage, isUndisturbed bool)
 	}
 
 	if !slices.Equal(onActive, onPassive) {
-		h.fail("the passive server is reported complete, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
+		h.fail("passive server was reported in sync, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
 	}
 	for _, l := range h.letters {
 		l.isChanged, l.isDisputed = false, false
@@ -294,9 +294,9 @@ func (h *history) auditScenario() {
 
 		switch {
 		case l.fate == kept && !isVisible:
-			h.fail("#%d is lost", n)
+			h.fail("#%d was lost", n)
 		case l.fate == deleted && isVisible:
-			h.fail("#%d was deleted, and has come back", n)
+			h.fail("#%d reappeared after being deleted", n)
 		case isVisible:
 			l.fate = kept
 		case l.fate == open:
@@ -320,7 +320,7 @@ func (h *history) checkCopies() {
 	// Duplicates are different messages with the same letter.
 	for _, m := range slices.Concat(hidden, h.listFolders(passive, removedPattern)) {
 		if countVisible(all, int(m.Letter)) > 0 && !h.letters[m.Letter].isResubmitted {
-			h.fail("the passive server keeps the needless tombstone %v", m)
+			h.fail("passive server kept the redundant tombstone %v", m)
 		}
 	}
 }
@@ -353,7 +353,7 @@ func (h *history) checkUIDs(s side, all []listedMessage) {
 		i := slices.IndexFunc(folders, func(f mailbox.Folder) bool { return f.Name == m.Folder })
 		name := uidName{folder: m.Folder, validity: folders[i].UIDValidity, uid: m.UID}
 		if n, isKnown := h.uids[name]; isKnown && n != int(m.Letter) {
-			h.fail("%+v has named #%d, and now names #%d", name, n, m.Letter)
+			h.fail("%+v was reused: it referred to #%d, and now refers to #%d", name, n, m.Letter)
 		}
 		h.uids[name] = int(m.Letter)
 	}

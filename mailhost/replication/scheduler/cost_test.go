@@ -64,7 +64,7 @@ func TestOnlyScansAndRepairsAreAudited(t *testing.T) {
 
 			p.t.Logf("%s: %d commands", c.name, commands)
 			if isAudited != c.isAudited {
-				p.t.Errorf("%s: audited is %v, want %v", c.name, isAudited, c.isAudited)
+				p.t.Errorf("%s: audited = %v, want %v", c.name, isAudited, c.isAudited)
 			}
 		})
 	}

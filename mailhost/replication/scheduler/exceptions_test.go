@@ -53,7 +53,7 @@ func TestUnchangedDisabledAccountIsNotAnException(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := playWithDeniedUser(t, false)
 		if len(r.Exceptions) > 0 || len(r.Failed) > 0 {
-			t.Errorf("the result is %+v", r)
+			t.Errorf("got %+v, want no exceptions or failures", r)
 		}
 	})
 }
@@ -63,10 +63,10 @@ func TestChangedDisabledAccountIsAnExceptionWithoutAFailure(t *testing.T) {
 		copiedAt := time.Now()
 		r := playWithDeniedUser(t, true)
 		if want := []Exception{{Mailbox: "user00", Through: copiedAt, IsDisabled: true}}; !slices.Equal(r.Exceptions, want) {
-			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+			t.Errorf("exceptions = %+v, want %+v", r.Exceptions, want)
 		}
 		if len(r.Failed) > 0 || r.Waiting > 0 {
-			t.Errorf("the account causes a warning: %+v", r)
+			t.Errorf("account caused a warning: %+v", r)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func TestRoundChecksALimitedNumberOfDisabledAccounts(t *testing.T) {
 
 		asked.Store(0)
 		if playRounds(t, p, all, testRound, deny); asked.Load() != maxDisabledPerRound {
-			t.Errorf("a round has asked for %d accounts", asked.Load())
+			t.Errorf("round checked %d accounts, want maxDisabledPerRound", asked.Load())
 		}
 	})
 }
@@ -97,7 +97,7 @@ func TestRestartRemembersAUserWhoIsNoLongerListed(t *testing.T) {
 		all, _ = p.refreshAccounts(t.Context(), local)
 	}
 	if len(all) != 2 {
-		t.Errorf("%d mailboxes have a job", len(all))
+		t.Errorf("got %d accounts, want 2", len(all))
 	}
 }
 
@@ -110,7 +110,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 		all[0].checkpoint.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
 		if left, _ := p.refreshAccounts(t.Context(), local); (len(left) == 2) != isKept {
-			t.Errorf("with the fingerprints %v, %d mailboxes have a job", seen, len(left))
+			t.Errorf("with fingerprints %v, got the wrong number of accounts: %d", seen, len(left))
 		}
 	}
 }
@@ -120,7 +120,8 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 		p, all := newPairWithUsers(3)
 		playRounds(t, p, all, testRound, reportInSync)
 
-		// A snapshot has changed two mailboxes. The job of one finds the damage, and that of the other one takes long.
+		// A snapshot restore has changed two mailboxes. One's job finds the damage,
+		// while the other's is slow.
 		all[0].fingerprints[peer] += 1 << 32
 		all[1].fingerprints[peer] += 1 << 32
 		r := playRounds(t, p, all, 3*testRound, func(j *fakeJob, ctx context.Context) error {
@@ -131,10 +132,10 @@ func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 			return errReseedPending
 		})
 		if want := []Exception{{Mailbox: "user00"}, {Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
-			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+			t.Errorf("exceptions = %+v, want %+v", r.Exceptions, want)
 		}
 		if time.Since(r.Through) != testRound {
-			t.Errorf("the unchanged mailbox is complete through %v", r.Through)
+			t.Errorf("unchanged mailbox is in sync through %v, want one round ago", r.Through)
 		}
 		p.running.Wait()
 	})
@@ -150,10 +151,10 @@ func TestSwitchoverDoesNotWaitForAMailboxThatHangs(t *testing.T) {
 		p.running.Wait()
 
 		if q := p.chooseJobs(all, round{began: time.Now()}); len(q[urgent])+len(q[background]) > 0 {
-			t.Error("the round of a switchover has a job for the mailbox")
+			t.Error("switchover round scheduled a job for the mailbox")
 		}
 		if r := p.summarize(Roles{}, nil); len(r.Failed) != 1 {
-			t.Errorf("the mailbox is not named: %+v", r)
+			t.Errorf("mailbox wasn't reported as failed: %+v", r)
 		}
 	})
 }
@@ -168,12 +169,12 @@ func TestEarliestTimeIncludesUnnamedExceptions(t *testing.T) {
 	var report api.CopyReport
 	addExceptions(&report, r)
 	if want := mail.At(r.Exceptions[len(r.Exceptions)-1].Through); report.Exceptions.Earliest != want {
-		t.Errorf("the earliest time is %v, want %v", report.Exceptions.Earliest, want)
+		t.Errorf("earliest time = %v, want %v", report.Exceptions.Earliest, want)
 	}
 
 	r.Exceptions = append(r.Exceptions, Exception{Mailbox: "new"})
 	if addExceptions(&report, r); report.Exceptions.Earliest != 0 {
-		t.Errorf("with a mailbox that was never copied, the earliest time is %v", report.Exceptions.Earliest)
+		t.Errorf("earliest time = %v with a mailbox that was never synced, want 0", report.Exceptions.Earliest)
 	}
 }
 
@@ -203,10 +204,10 @@ func TestVanishedFilesShowAnEmptiedServerEvenIfJobsFail(t *testing.T) {
 			return errBroken
 		})
 		if !isTold.Load() {
-			t.Error("the job does not learn of the vanished files")
+			t.Error("job wasn't told that the files had vanished")
 		}
 		if r.Damage != replication.Emptied {
-			t.Errorf("the damage is %d", r.Damage)
+			t.Errorf("damage = %d, want Emptied", r.Damage)
 		}
 	})
 }
@@ -218,7 +219,7 @@ func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing
 		a.hadFiles, a.fingerprints[peer], a.err = [2]bool{true, true}, 0, errors.New("permission denied")
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
-		t.Errorf("the damage is %d", r.Damage)
+		t.Errorf("damage = %d, want Emptied", r.Damage)
 	}
 }
 
@@ -244,7 +245,7 @@ func TestDataThroughTimeStaysInvalidAfterDamageAndRestart(t *testing.T) {
 
 		r := summarizeAfterRestart(t, files, replication.Summary{Through: time.Now()}, old)
 		if want := []Exception{{Mailbox: "user01"}}; !slices.Equal(r.Exceptions, want) {
-			t.Errorf("the exceptions are %+v, want %+v", r.Exceptions, want)
+			t.Errorf("exceptions = %+v, want %+v", r.Exceptions, want)
 		}
 	})
 }
@@ -255,7 +256,7 @@ func TestDamageIsNotNewAfterARestart(t *testing.T) {
 		summarizeAfterRestart(t, files, damaged, replication.Summary{})
 
 		if r := summarizeAfterRestart(t, files, damaged, replication.Summary{Through: time.Now()}); len(r.Healthy) != 1 {
-			t.Errorf("the result is %+v", r)
+			t.Errorf("got %+v, want one healthy mailbox", r)
 		}
 	})
 }
@@ -269,11 +270,11 @@ func TestMailboxWithQuarantinedMailIsNamedButHealthy(t *testing.T) {
 
 		r := playRounds(t, p, all, testRound, reportInSync)
 		if len(r.Healthy) != len(all) || len(r.Failed) > 0 {
-			t.Errorf("the result is %+v", r)
+			t.Errorf("got %+v, want all mailboxes healthy and no failures", r)
 		}
 		d := quarantineReport(r.Quarantined)
 		if d.Count != len(all)-1 || len(d.Named) != api.MaxNamed || d.Named[0] != (api.QuarantinedMail{Mailbox: "user01", Messages: 3}) {
-			t.Errorf("the report has %+v", d)
+			t.Errorf("wrong quarantine report: %+v", d)
 		}
 	})
 }
@@ -287,7 +288,7 @@ func TestRelistedDisabledAccountIsCheckedFromScratch(t *testing.T) {
 
 		_, _ = p.refreshAccounts(t.Context(), local)
 		if q := p.chooseJobs(all, round{began: time.Now(), length: testRound}); len(q[background]) != 1 || !a.checkpoint.Through.IsZero() {
-			t.Errorf("the mailbox has %d all, and counts as complete up to %v", len(q[background]), a.checkpoint.Through)
+			t.Errorf("got %d background jobs and Through %v, want 1 and zero", len(q[background]), a.checkpoint.Through)
 		}
 	})
 }

@@ -68,10 +68,10 @@ func TestDeliveryCausesOnePushAndFewCommands(t *testing.T) {
 		s.playFor(time.Minute)
 
 		if s.runs != 1 {
-			t.Errorf("it has caused %d pushes", s.runs)
+			t.Errorf("got %d pushes, want 1", s.runs)
 		}
 		if s.commands[local] > 10 || s.commands[peer] > 5 {
-			t.Errorf("the servers have got %v commands", s.commands)
+			t.Errorf("got %v commands per server, want at most 10 locally and 5 on the peer", s.commands)
 		}
 	})
 }
@@ -80,13 +80,13 @@ func TestFoldersAreOpenedOnlyForADelivery(t *testing.T) {
 	testCountingSite(t, func(s *countingSite) {
 		s.markRead()
 		if s.playFor(time.Minute); s.runs != 1 || s.openings != 0 {
-			t.Errorf("a flag has caused %d pushes and %d openings", s.runs, s.openings)
+			t.Errorf("flag change caused %d pushes and opened the folders %d times, want 1 and 0", s.runs, s.openings)
 		}
 
 		// A delivery to a locked folder leaves no other sign.
 		s.servers[local].(*modelServer).home.deliveredAt = time.Now()
 		if s.playFor(time.Minute); s.openings != 2 {
-			t.Errorf("a delivery has caused %d openings, want one at its start and one at its end", s.openings)
+			t.Errorf("delivery opened the folders %d times, want once at its start and once at its end", s.openings)
 		}
 	})
 }
@@ -97,7 +97,7 @@ func TestReportWaitsForADeliveryThatIsUnderWay(t *testing.T) {
 		opened := s.playFor(time.Second).Through
 
 		if got := s.playFor(5 * time.Second).Through; !got.Equal(opened) {
-			t.Errorf("the report is %v later than the last opening of the folders", got.Sub(opened))
+			t.Errorf("Through is %v after the folders were last opened, want 0", got.Sub(opened))
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestChangeAtAnyStepOfAJobIsReplicated(t *testing.T) {
 			s.playFor(time.Minute)
 
 			if onActive, onPassive := s.list(local), s.list(peer); !slices.Equal(onActive, onPassive) {
-				t.Errorf("after a change at step %d, the passive server has %v instead of %v", step, onPassive, onActive)
+				t.Errorf("after a change at step %d, passive server has %v, want %v", step, onPassive, onActive)
 			}
 		})
 	}

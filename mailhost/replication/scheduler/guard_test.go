@@ -41,7 +41,7 @@ func (p seededPair) killSyncAtFolder(folder string) {
 	p.world.beforeFolder = previous
 
 	if !isKilled {
-		p.t.Fatalf("no sync has reached %s", folder)
+		p.t.Fatalf("no sync reached %s", folder)
 	}
 }
 
@@ -465,7 +465,7 @@ func TestMailIsHeldOnlyIfThatLeavesRoomForTheReseed(t *testing.T) {
 			p.expectNoAlarm(p.runTimedRounds(5))
 			p.expect(peer, "Work", 21)
 			if hasHeld != c.wantsHold {
-				t.Errorf("%+v: held is %v", c, hasHeld)
+				t.Errorf("%+v: held = %v", c, hasHeld)
 			}
 		})
 	}
@@ -564,7 +564,7 @@ func TestFailoverDuringARepairReportsMissingMail(t *testing.T) {
 				p.send(p.addLetter(), false)
 				p.runRounds()
 				if r := p.runRounds(); r.isAllClear() {
-					t.Error("nothing is reported")
+					t.Error("no problem was reported")
 				}
 
 				p.runRequest(replication.RecoverMissing)

@@ -52,7 +52,7 @@ func TestFirstComparisonsWaitForTheLoginStorm(t *testing.T) {
 	testLoginStormSite(t, func(s *loginStormSite) {
 		got := []int{s.play(s.all[:50], stormRound), s.play(s.all[50:], stormRound), s.play(nil, stormRound), s.play(nil, round{})}
 		if want := []int{0, 0, 0, 100}; !slices.Equal(got, want) {
-			t.Errorf("the rounds have %v jobs, want %v", got, want)
+			t.Errorf("jobs per round = %v, want %v", got, want)
 		}
 	})
 }
@@ -64,7 +64,7 @@ func TestEndlessLoginStormDoesNotStopReplication(t *testing.T) {
 			jobs += s.play(nil, stormRound)
 		}
 		if jobs != len(s.all) {
-			t.Errorf("%d jobs have run, want %d", jobs, len(s.all))
+			t.Errorf("ran %d jobs, want %d", jobs, len(s.all))
 		}
 	})
 }
@@ -74,7 +74,7 @@ func TestMergesAndLaterChangesDoNotWaitForTheLoginStorm(t *testing.T) {
 		s.play(s.all[:1], round{})
 		s.all[1].fingerprints[peer] += 1 << 32 // a change that needs a merge
 		if got := s.play(s.all, stormRound); got != 2 {
-			t.Errorf("%d jobs have run, want 2", got)
+			t.Errorf("ran %d jobs, want 2", got)
 		}
 	})
 }
@@ -93,7 +93,7 @@ func TestFewerJobsRunAtOnceDuringALoginStorm(t *testing.T) {
 		})
 		s.running.Wait()
 		if got := s.jobs.Load(); got != 2 {
-			t.Errorf("%d jobs have started, want 2", got)
+			t.Errorf("started %d jobs, want 2", got)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestArrivalsLongAfterAnActivationAreNotALoginStorm(t *testing.T) {
 			surveys[local].Fingerprints[n] += 1 << 32
 		}
 		if s.surveyRound(false).isLoginStorm {
-			t.Error("everyday changes count as a login storm")
+			t.Error("everyday changes were mistaken for a login storm")
 		}
 	})
 }
@@ -177,7 +177,7 @@ func TestRestartedServiceWaitsForTheLoginStorm(t *testing.T) {
 			a.knownSince = time.Now()
 		}
 		if got := s.play(s.all, stormRound); got != 0 {
-			t.Errorf("%d jobs have run", got)
+			t.Errorf("ran %d jobs, want 0", got)
 		}
 	})
 }
@@ -205,7 +205,7 @@ func TestNewChangesGoAheadOfABacklogWithoutStarvingIt(t *testing.T) {
 			t.Errorf("the queue starts with %s and %s, want the latest change and the merge", q[urgent][0].user, q[urgent][1].user)
 		}
 		if q[background][0] != s.all[0] {
-			t.Error("the oldest change has to wait for others")
+			t.Error("oldest change isn't first in the background queue")
 		}
 		if got := len(q[urgent]) + len(q[background]); got != len(s.all) {
 			t.Errorf("%d jobs are queued, want %d", got, len(s.all))

@@ -26,7 +26,7 @@ func TestLoginOnThePassiveServerCausesNoReseed(t *testing.T) {
 			h.activate()
 			h.runRoundWith(step, h.servers[local].logIn)
 			if last := replication.ReadSummary(h, modelUser); last.NeedsReseed {
-				t.Errorf("a login before step %d causes a reseed", step)
+				t.Errorf("a login before step %d caused a reseed", step)
 			}
 		}
 	})
@@ -113,7 +113,7 @@ func TestHalfPushedDoveadmMoveSurvivesFailover(t *testing.T) {
 		p.activate()
 
 		if r := p.runRounds(); !r.isAllClear() {
-			t.Errorf("the result is %+v", r)
+			t.Errorf("got %+v, want no problems", r)
 		}
 		p.expect(local, "Work", 3)
 		p.expect(peer, "Work", 3)

@@ -50,7 +50,7 @@ func (s *modelServer) synchronize(args []string) ([]byte, error) {
 		if ours == nil || theirs == nil {
 			continue
 		}
-		if ours.guid != theirs.guid { // Dovecot 2.3.19 cannot merge two folders of one name
+		if ours.guid != theirs.guid { // Dovecot 2.3.19 can't merge two folders with the same name
 			isComplete = false
 			continue
 		}

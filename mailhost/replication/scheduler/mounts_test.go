@@ -11,7 +11,7 @@ import (
 func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 	states := map[rune]func(*account){
 		'.': func(*account) {},
-		'v': func(a *account) { a.fingerprints[local] = 0 }, // vanished, and not tried yet
+		'v': func(a *account) { a.fingerprints[local] = 0 }, // vanished, but no job has run yet
 		'e': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.Copies[local].IsEmptied = true, true },
 		'f': func(a *account) { a.fingerprints[local], a.checkpoint.MassLossAt = 0, time.Now() },
 		's': func(a *account) { a.checkpoint.IsSuspended, a.checkpoint.MassLossAt = true, time.Now() },
@@ -36,7 +36,7 @@ func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 			states[letter](all[i])
 		}
 		if got := p.detectMassLoss(local).Dir; got != c.wantDir {
-			t.Errorf("%s: the loss is in %q, want %q", name, got, c.wantDir)
+			t.Errorf("%s: loss detected in %q, want %q", name, got, c.wantDir)
 		}
 	}
 }
@@ -47,14 +47,14 @@ func TestDisabledAccountOnAMissingDiskIsNotForgotten(t *testing.T) {
 	a.isUnlisted, a.state, a.fingerprints = true, replication.Denied, fingerprints{}
 	a.checkpoint.Locations[peer] = doveadm.Location{Index: "/var/vmail/ann"}
 	if !a.isGone() {
-		t.Fatal("an account without files is kept")
+		t.Fatal("account without files wasn't forgotten")
 	}
 
 	a.isUnmounted[peer] = true
 	if !a.isOnlyOn(peer) {
-		t.Error("giving up that server needs no consent")
+		t.Error("removing the server with the only copy wouldn't need confirmation")
 	}
 	if a.isGone() {
-		t.Error("the account is forgotten, although the disk may have its last copy")
+		t.Error("account was forgotten, although the disk may have its last copy")
 	}
 }

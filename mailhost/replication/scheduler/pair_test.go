@@ -132,13 +132,13 @@ func TestUnchangedMailboxesAreInSyncWithoutAJob(t *testing.T) {
 		}
 		r := playRounds(t, p, all, time.Minute, count)
 		if started.Load() != 1 {
-			t.Errorf("%d jobs have run for one change", started.Load())
+			t.Errorf("ran %d jobs for one change, want 1", started.Load())
 		}
 		if time.Since(r.Through) != testRound {
-			t.Errorf("the report is %v behind", time.Since(r.Through))
+			t.Errorf("report is %v behind, want one round", time.Since(r.Through))
 		}
 		if playRounds(t, p, all, checkInterval+testRound, count); started.Load() != 21 {
-			t.Errorf("%d jobs have checked 20 mailboxes in an hour", started.Load()-1)
+			t.Errorf("ran %d jobs to check 20 mailboxes in an hour, want 20", started.Load()-1)
 		}
 	})
 }
@@ -174,14 +174,14 @@ func TestFailingOrHangingMailboxHasItsOwnDataThroughTime(t *testing.T) {
 			t.Errorf("exceptions: %v, want %v", r.Exceptions, want)
 		}
 		if time.Since(r.Through) != testRound {
-			t.Errorf("the others are complete through %v", r.Through)
+			t.Errorf("other mailboxes are in sync through %v, want one round ago", r.Through)
 		}
 		if n := attempts.Load(); n < 10 || n > 20 {
-			t.Errorf("the mailbox that fails was tried %d times in ten minutes", n)
+			t.Errorf("failing mailbox was tried %d times in ten minutes, want 10 to 20", n)
 		}
 		p.running.Wait()
 		if !errors.Is(all[0].err, errStalled) {
-			t.Errorf("the mailbox that hangs has ended with %v", all[0].err)
+			t.Errorf("hung job returned %v, want errStalled", all[0].err)
 		}
 	})
 }
@@ -198,11 +198,11 @@ func TestChangeDoesNotWaitForInitialSyncs(t *testing.T) {
 		}
 		r := playRounds(t, p, all, time.Minute, copySlowly)
 		if r.Waiting != 98-maxJobs[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
-			t.Errorf("after the first copies, the result is %+v", r)
+			t.Errorf("wrong result after the first initial syncs: %+v", r)
 		}
 		all[98].fingerprints[local] += 1 << 32
 		if playRounds(t, p, all, testRound, copySlowly); all[98].checkpoint.Fingerprints != all[98].fingerprints {
-			t.Error("the changed mailbox has waited")
+			t.Error("changed mailbox wasn't synced within a round")
 		}
 		p.running.Wait()
 	})
@@ -219,10 +219,10 @@ func TestMailboxWithoutFingerprintsIsPolledEveryMinute(t *testing.T) {
 			return reportInSync(j, ctx)
 		})
 		if count != 10 {
-			t.Errorf("it was asked %d times in ten minutes", count)
+			t.Errorf("mailbox was polled %d times in ten minutes, want 10", count)
 		}
 		if !r.Through.Equal(all[0].startedAt) {
-			t.Errorf("it counts as complete %v after it was last asked", r.Through.Sub(all[0].startedAt))
+			t.Errorf("Through is %v after the mailbox was last polled, want 0", r.Through.Sub(all[0].startedAt))
 		}
 	})
 }
@@ -235,7 +235,7 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 			return ctx.Err()
 		})
 		if len(r.Failed) != maxJobs[background] || r.Waiting != 99-maxJobs[background] || !r.Through.IsZero() {
-			t.Errorf("the result is %+v", r)
+			t.Errorf("wrong failures, waiting count or Through: %+v", r)
 		}
 		p.running.Wait()
 	})
@@ -249,7 +249,7 @@ func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 		a.fingerprints[peer] = doveadm.Fingerprint(i / 2 << 32)
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
-		t.Errorf("the damage is %d", r.Damage)
+		t.Errorf("damage = %d, want Emptied", r.Damage)
 	}
 }
 
@@ -323,7 +323,7 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
 
 	all[0].checkpoint = summarizeSynced()
 	if !p.summarize(Roles{}, nil).IsSeeded {
-		t.Error("the server is not seeded, although the mail of the only known user was copied")
+		t.Error("server isn't seeded, although the only known user's mail was copied")
 	}
 }
 
@@ -351,7 +351,7 @@ func TestServerCountsAsEmptyUntilARoundHasSeededIt(t *testing.T) {
 		p.attach(nil, files)
 
 		if got := p.recordSeeding(Roles{Source: step.active}, step.round).Damage; got != step.want {
-			t.Errorf("%s: the damage is %d, want %d", step.name, got, step.want)
+			t.Errorf("%s: damage = %d, want %d", step.name, got, step.want)
 		}
 	}
 }
@@ -370,7 +370,7 @@ func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 		}
 	}
 	if !slices.Equal(omitted, []int{2, 3, 4}) {
-		t.Errorf("the rounds %v have no report; want rounds 2 to 4", omitted)
+		t.Errorf("rounds %v weren't reported, want rounds 2 to 4", omitted)
 	}
 }
 
@@ -387,10 +387,10 @@ func TestInitialSyncOfANewUserGetsAGracePeriod(t *testing.T) {
 			return reportInSync(j, ctx)
 		}
 		if r := playRounds(t, p, all, testRound, copySlowly); !p.checkGracePeriod(r) {
-			t.Errorf("the first round reports the exceptions %+v", r.Exceptions)
+			t.Errorf("first round reported exceptions %+v, want a grace period", r.Exceptions)
 		}
 		if r := playRounds(t, p, all, failureGracePeriod, copySlowly); p.checkGracePeriod(r) {
-			t.Error("a mailbox that stays behind is not reported")
+			t.Error("mailbox that stayed behind wasn't reported")
 		}
 		p.running.Wait()
 	})

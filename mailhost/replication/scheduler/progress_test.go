@@ -44,31 +44,31 @@ func TestLongInitialSyncsShowProgressAndDoNotBlockSmallOnes(t *testing.T) {
 		p, all := newPairWithUsers(10)
 
 		if r := playRounds(t, p, all, time.Minute, seedSlowly); r.Seeding.MailboxesDone != 6 || r.Seeding.Bytes>>20 != 4*3600+6 {
-			t.Errorf("after a minute, the progress is %+v", r.Seeding)
+			t.Errorf("wrong progress after a minute: %+v", r.Seeding)
 		}
 		r := playRounds(t, p, all, 29*time.Minute, seedSlowly)
 		if len(r.Failed) > 0 || r.IsSeeded || r.Seeding.Remaining.Std().Round(5*time.Minute) != 50*time.Minute {
-			t.Errorf("after half an hour, the result is %+v", r)
+			t.Errorf("wrong result after half an hour: %+v", r)
 		}
 		if r := p.summarize(Roles{CatchUpDeadline: 1}, nil); len(r.Failed) != 4 {
-			t.Errorf("a switchover learns only of %v, although four mailboxes are not copied", r.Failed)
+			t.Errorf("switchover reported failures %v, want all four unsynced mailboxes", r.Failed)
 		}
 
 		if r := playRounds(t, p, all, 85*time.Minute, seedSlowly); len(r.Failed) > 0 || r.IsSeeded {
-			t.Errorf("during the last copy, the result is %+v", r)
+			t.Errorf("during the last initial sync: got %+v, want unseeded and no failures", r)
 		}
 		if r := playRounds(t, p, all, 10*time.Minute, seedSlowly); !r.IsSeeded || r.Seeding.Mailboxes != 0 {
-			t.Errorf("in the end, the result is %+v", r)
+			t.Errorf("at the end: got %+v, want seeded", r)
 		}
 
-		// The reseed of single mailboxes leaves the server ready.
+		// Reseeding individual mailboxes leaves the server ready for a failover.
 		p.seeded = seededServers{true, true}
 		for _, a := range all[:2] {
 			a.checkpoint, a.state, a.err = summarizeDamaged(peer, replication.Emptied), replication.ReseedPending, errReseedPending
 		}
 		r = p.recordSeeding(Roles{}, playRounds(t, p, all, 5*time.Minute, seedSlowly))
 		if r.Damage == replication.Emptied || len(r.Failed) > 0 || r.Seeding.Mailboxes != 2 {
-			t.Errorf("during two reseeds, the result is %+v", r)
+			t.Errorf("wrong result during two reseeds: %+v", r)
 		}
 		p.running.Wait()
 	})
@@ -86,7 +86,7 @@ func TestServerIsNotSeededWhileAFailingSyncMakesProgress(t *testing.T) {
 				return errors.New("the connection has ended")
 			})
 			if r.IsSeeded != (bytes == 0) {
-				t.Errorf("seeded while each job copies %d bytes: %t", bytes, r.IsSeeded)
+				t.Errorf("with jobs that each copy %d bytes, IsSeeded = %t", bytes, r.IsSeeded)
 			}
 		}
 	})

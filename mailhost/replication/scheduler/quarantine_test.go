@@ -115,7 +115,7 @@ func TestSmallLossIsQuarantinedWhileReplicationContinues(t *testing.T) {
 		p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 
 		if r := p.runRounds(); len(r.Failed) > 0 {
-			p.t.Errorf("the mailbox fails: %v", r.Failed)
+			p.t.Errorf("mailbox failed: %v", r.Failed)
 		}
 		p.expect(peer, quarantinePrefix+"*", 2)
 		p.expect(peer, "Sent", 1)
@@ -136,7 +136,7 @@ func TestMassLossSuspendsTheMailbox(t *testing.T) {
 			for i, count := range c.losses {
 				p.loseFiles(count)
 				if got, want := p.runRounds().hasSuspension(), i == len(c.losses)-1; got != want {
-					p.t.Errorf("%s: after loss %d, suspended is %t, want %t", name, i, got, want)
+					p.t.Errorf("%s: after loss %d, suspended = %t, want %t", name, i, got, want)
 				}
 			}
 
@@ -178,7 +178,7 @@ func TestRecoveryRestoresQuarantinedMailAndLiftsASuspension(t *testing.T) {
 		p.runRounds()
 
 		if got := p.runRequest(replication.RecoverMissing); got.Count != 32 {
-			p.t.Errorf("the answer is %+v, want 32 messages", got)
+			p.t.Errorf("got answer %+v, want 32 messages", got)
 		}
 		p.expect(local, "Work", 40)
 		p.expect(peer, "Work", 40)
@@ -234,7 +234,7 @@ func TestAcceptedLossLiftsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 		p.runRounds()
 
 		if got := p.runRequest(replication.ListMissing); len(got.Messages) != 32 {
-			p.t.Errorf("%d messages are listed, want 32", len(got.Messages))
+			p.t.Errorf("listed %d messages, want 32", len(got.Messages))
 		}
 		p.runRequest(replication.AcceptLoss)
 		p.expect(peer, "Work", 8)
@@ -258,7 +258,7 @@ func TestFilesMayVanishFromAPurgedFolder(t *testing.T) {
 			p.runRoundWith(step, func() { p.loseFiles(30) })
 
 			if r := p.runRounds(); len(r.Failed) > 0 {
-				p.t.Errorf("step %d: the mailbox fails: %v", step, r.Failed)
+				p.t.Errorf("step %d: mailbox failed: %v", step, r.Failed)
 			}
 			p.expect(peer, quarantinePrefix+"*", 0)
 		})
@@ -349,7 +349,7 @@ func TestPurgeBeforeAFailoverIsNotDamage(t *testing.T) {
 			p.servers[peer].logIn()
 
 			if r := p.runRounds(); !r.isAllClear() || len(p.world.archived) > 0 {
-				t.Errorf("%s: the mailbox was reseeded or has failed: %+v", name, r)
+				t.Errorf("%s: mailbox was reseeded or failed: %+v", name, r)
 			}
 			p.expect(peer, "Work", c.left)
 			p.expect(peer, "Sent", c.saved)

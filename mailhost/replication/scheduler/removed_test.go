@@ -181,13 +181,13 @@ func TestRemovedUsersMailboxIsListedAndDeletedAfterThirtyDays(t *testing.T) {
 		s.play(time.Minute)
 		listed := replication.ListRemoved(s.files)
 		if len(listed) != 1 || listed[0].Path != "kim.former" || listed[0].Server != "mbx2" || s.erased != nil {
-			t.Errorf("after 29 days, the list has %+v, and %v are deleted", listed, s.erased)
+			t.Errorf("after 29 days: listed %+v and deleted %v, want kim's archive kept", listed, s.erased)
 		}
 
 		time.Sleep(24 * time.Hour)
 		s.play(time.Minute)
 		if listed = replication.ListRemoved(s.files); len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
-			t.Errorf("after 30 days, the list has %+v, and %v are deleted", listed, s.erased)
+			t.Errorf("after 30 days: listed %+v and deleted %v, want kim's archive deleted", listed, s.erased)
 		}
 	})
 }
@@ -216,7 +216,7 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 		"the server has lost the files while it was passive": func(s *removalSite) {
 			s.missingOn = peer
 			s.play(time.Minute)
-			s.missingOn = local // as after a switch
+			s.missingOn = local // as after a switchover
 		},
 		"a volume with the user database is not mounted": func(s *removalSite) {
 			s.denied, s.missing = [2][]string{s.users, s.users}, s.users

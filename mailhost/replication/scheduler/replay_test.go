@@ -41,7 +41,8 @@ func TestRealDovecotsMatchTheModel(t *testing.T) {
 	hosttest.BuildHook(t)
 
 	for seed, left := *firstHistory, *replayCount; left > 0; seed++ {
-		// A real history takes as long as it takes, so the rules about the times of duplicates must not decide it.
+		// We can't control the timing on real servers, so the outcome mustn't depend
+		// on the time-based deduplication rules.
 		want := playOnModel(seed, 0)
 		if !slices.Equal(want, playOnModel(seed, 2*time.Second)) {
 			continue
@@ -55,10 +56,10 @@ func TestRealDovecotsMatchTheModel(t *testing.T) {
 
 			h := newHistory(seed, [2]mailServer{a, b})
 			if err := h.play(); err != nil {
-				t.Errorf("real Dovecots break a promise: %v", err)
+				t.Errorf("guarantee violated on real Dovecot servers: %v", err)
 			}
 			if !slices.Equal(h.outcomes, want) {
-				t.Errorf("real Dovecots end the episodes with\n%s\nbut the model with\n%s", strings.Join(h.outcomes, "\n"), strings.Join(want, "\n"))
+				t.Errorf("real outcomes:\n%s\nmodel outcomes:\n%s", strings.Join(h.outcomes, "\n"), strings.Join(want, "\n"))
 			}
 			if t.Failed() {
 				t.Log(strings.Join(h.eventLog, "\n"))
@@ -75,7 +76,7 @@ func playOnModel(seed uint64, step time.Duration) []string {
 	h := newHistory(seed, both)
 	h.advanceClock = func() { now = now.Add(step) }
 
-	_ = h.play() // TestRandomHistoriesKeepTheGuarantees judges the model
+	_ = h.play() // TestRandomHistoriesKeepTheGuarantees checks the model itself
 	return h.outcomes
 }
 
@@ -150,7 +151,7 @@ func startRealServer(t *testing.T) *realServer {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	s.must(cmd.Start())
 	t.Cleanup(func() {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if it has ended
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if it has already exited
 		_ = cmd.Wait()
 	})
 

@@ -78,7 +78,7 @@ func TestNightlyExpungeOnBothServersUsesBoundedSpace(t *testing.T) {
 
 				// Only the expunged messages of the last week may take extra space.
 				if removed := h.listFolders(peer, removedPattern); len(removed) > 8 || len(h.world.archived) > 0 {
-					t.Fatalf("night %d: the passive server keeps %v, and archived %v", night, removed, h.world.archived)
+					t.Fatalf("night %d: passive server kept %v and archived %v", night, removed, h.world.archived)
 				}
 			}
 		})
@@ -206,12 +206,12 @@ func TestMailboxIsArchivedOnlyWhenItsReseedCanStart(t *testing.T) {
 				r = p.runTimedRounds(5)
 			}
 			if r.Damage != replication.RolledBack || len(p.world.archived) > 0 {
-				t.Errorf("during %s, the damage is %d and %d messages were archived", obstacle, r.Damage, len(p.world.archived))
+				t.Errorf("during %s: got damage %d, %d archived; want RolledBack, 0", obstacle, r.Damage, len(p.world.archived))
 			}
 
 			p.service.slotsInUse[bulk], isFull, p.isClosed = 0, false, false
 			if r := p.runTimedRounds(3); !r.isAllClear() {
-				t.Errorf("after %s, the result is %+v", obstacle, r)
+				t.Errorf("after %s: got %+v, want no problems", obstacle, r)
 			}
 			p.expect(peer, "Work", 41)
 		})
@@ -238,7 +238,7 @@ func TestServerEmptiedByReseedsIsUnseeded(t *testing.T) {
 					p.service.accounts["bob"] = &account{checkpoint: replication.Summary{PushActivation: 1}}
 				}
 				if got := p.service.summarize(Roles{}, nil).Damage; got != want {
-					t.Errorf("%s, with %d other users: the damage is %d, want %d", when, otherUsers, got, want)
+					t.Errorf("%s, with %d other users: damage = %d, want %d", when, otherUsers, got, want)
 				}
 			}
 
@@ -332,7 +332,7 @@ func TestArchiveNeverReplacesIntactMail(t *testing.T) {
 						p.t.Fatalf("archived: %t; result: %+v", isArchived, r)
 					}
 					if c.isConflict && strings.Contains(r.Failed[0].Err.Error(), "dovecot recover") {
-						p.t.Errorf("the report recommends a command that refuses: %v", r.Failed[0].Err)
+						p.t.Errorf("report recommends a command that would be rejected: %v", r.Failed[0].Err)
 					}
 				})
 			})
@@ -353,20 +353,20 @@ func TestAdminCanKeepEitherSideOfAConflict(t *testing.T) {
 			p.overwrite(local, encrypt)
 			refusal := p.suspendAndRequest(replication.RecoverMissing)
 			if refusal.Failure == "" || !strings.Contains(fmt.Sprint(refusal.Notes), "doveadm fetch -u ann text guid message") {
-				p.t.Errorf("the answer is %+v", refusal)
+				p.t.Errorf("got answer %+v, want a failure with instructions for inspecting the message", refusal)
 			}
 			if r := p.runRounds(); r.Damage != replication.Undamaged {
-				p.t.Errorf("the refusal has marked the passive server as damaged: %+v", r)
+				p.t.Errorf("rejected request marked the passive server as damaged: %+v", r)
 			}
 
 			c.resolve(p)
 			if p.runRounds(); !p.runRounds().isAllClear() {
-				p.t.Errorf("%s: the result is %+v", name, p.runRound())
+				p.t.Errorf("%s: got %+v, want no problems", name, p.runRound())
 			}
 			for _, s := range replication.BothSides {
 				p.expect(s, "Work", 3)
 				if m := p.servers[s].(*modelServer).home.folders["Work"].messages[0]; (m.text != "") != c.keepsActive {
-					p.t.Errorf("%s: server %d has the text %q", name, s, m.text)
+					p.t.Errorf("%s: server %d has the wrong text %q", name, s, m.text)
 				}
 			}
 		})
@@ -382,11 +382,11 @@ func TestFailoverAfterAConflictReseedsTheCorruptServer(t *testing.T) {
 
 		p.activate()
 		if p.runRounds(); !p.runRounds().isAllClear() {
-			p.t.Errorf("the result is %+v", p.runRound())
+			p.t.Errorf("got %+v, want no problems", p.runRound())
 		}
 		for _, s := range replication.BothSides {
 			if m := p.servers[s].(*modelServer).home.folders["Work"].messages[0]; m.text != "" {
-				p.t.Errorf("server %d has the text %q", s, m.text)
+				p.t.Errorf("server %d has the corrupt text %q", s, m.text)
 			}
 		}
 	})
@@ -418,12 +418,12 @@ func TestConflictIsNotForgottenBeforeTheReseed(t *testing.T) {
 				p.runRounds()
 				p.restartService()
 				if r := p.runRounds(); !r.hasSuspension() || len(p.world.archived) > 0 {
-					p.t.Fatalf("%d messages were archived, and the result is %+v", len(p.world.archived), r)
+					p.t.Fatalf("got %d archived messages and result %+v, want 0 and a suspension", len(p.world.archived), r)
 				}
 
 				p.runRequest(c.resolution)
 				if r := p.runRounds(); !r.isAllClear() {
-					p.t.Errorf("after the admin's decision, the result is %+v", r)
+					p.t.Errorf("after the admin's decision: got %+v, want no problems", r)
 				}
 			})
 		})
@@ -443,7 +443,7 @@ func TestReseedAfterAFailoverRereadsTheConflict(t *testing.T) {
 			p.servers[peer].act(action{kind: deletes, folder: m.Folder, uid: m.UID})
 		}
 		if p.runRounds(); !p.runRounds().hasSuspension() || len(p.world.archived) > 0 {
-			p.t.Errorf("%d messages were archived, and the result is %+v", len(p.world.archived), p.runRound())
+			p.t.Errorf("got %d archived messages and result %+v, want 0 and a suspension", len(p.world.archived), p.runRound())
 		}
 	})
 }
@@ -478,7 +478,7 @@ func TestConflictCheckReadsABoundedSampleOfAllFolders(t *testing.T) {
 		})
 
 		if p.runRequest(replication.Reseed); !p.runRounds().hasSuspension() || reads != 40 {
-			p.t.Errorf("after %d reads, the result is %+v", reads, p.runRound())
+			p.t.Errorf("got %d reads and result %+v, want 40 and a suspension", reads, p.runRound())
 		}
 	})
 }
@@ -495,7 +495,7 @@ func TestRecoverRefusesAConflictThatHasLeftTheSample(t *testing.T) {
 			active.act(action{kind: deletes, folder: m.Folder, uid: m.UID})
 		}
 		if answer := p.runRequest(replication.RecoverMissing); answer.Failure == "" || len(p.world.archived) > 0 {
-			p.t.Errorf("%d messages were archived, and the answer is %+v", len(p.world.archived), answer)
+			p.t.Errorf("got %d archived messages and answer %+v, want 0 and a failure", len(p.world.archived), answer)
 		}
 	})
 }
@@ -534,7 +534,7 @@ func TestDecisionSaysWhereTheArchiveIs(t *testing.T) {
 		testWatchedPair(t, 3, func(p seededPair) {
 			want := time.Now().AddDate(0, 0, 7).Format(time.DateOnly) + ", in /home/ann/Maildir.mailraft-1"
 			if answer := archiveRoutes[route](p); !strings.Contains(fmt.Sprint(answer.Notes), want) {
-				p.t.Errorf("%s: the answer is %+v, want %q", route, answer, want)
+				p.t.Errorf("%s: got answer %+v, want %q", route, answer, want)
 			}
 		})
 	}

@@ -92,7 +92,7 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 				failed, compared = nil, []api.ComparedMailbox{{Mailbox: modelUser, After: closedLogTime}}
 			}
 			if !slices.Equal(r.Failed, failed) || !slices.Equal(r.Compared, compared) {
-				t.Errorf("%s: the last round has the failures %v and the comparisons %v", name, r.Failed, r.Compared)
+				t.Errorf("%s: final round has the wrong failures %v or comparisons %v", name, r.Failed, r.Compared)
 			}
 		})
 	}
@@ -114,7 +114,7 @@ func TestFingerprintsDoNotCountAsAComparison(t *testing.T) {
 			t.Errorf("compared: %v, want %v", got, want)
 		}
 		if p.damage.FoundAt = time.Now(); len(p.listCompared(r)) > 0 {
-			t.Error("comparisons from before a damage count")
+			t.Error("comparisons made before the damage were still reported")
 		}
 	})
 }

@@ -63,7 +63,7 @@ func TestOnlyACleanSwitchoverSkipsTheUIDBump(t *testing.T) {
 
 			s.servers[peer].logIn()
 			if got := s.world.skippedBumps > 0; got != c.isWaived {
-				t.Errorf("%s: waived is %t", name, got)
+				t.Errorf("%s: skipped the UID bump = %t, want the opposite", name, got)
 			}
 		})
 	}
@@ -84,7 +84,7 @@ func TestFailbackAfterARebootSkipsTheUIDBump(t *testing.T) {
 		s.switchCleanly()
 
 		if s.servers[local].logIn(); s.world.skippedBumps != 1 {
-			t.Error("the mailbox was raised")
+			t.Error("UID bump wasn't skipped")
 		}
 	})
 }
@@ -120,7 +120,7 @@ func TestSwitchoverDoesNotExposeMailSavedByDoveadmOnThePassiveServer(t *testing.
 		s.servers[peer].act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
 		s.checkUIDs(peer, s.list(peer))
 		if s.world.skippedBumps == 0 {
-			t.Error("the first switch has raised the UIDs")
+			t.Error("first switchover didn't skip the UID bump")
 		}
 
 		s.switchOver()
@@ -138,7 +138,7 @@ func TestLogoutsDuringASwitchoverCauseNoComparison(t *testing.T) {
 		s.switchCleanly()
 
 		if s.servers[local].logIn(); s.runs != 0 || s.world.skippedBumps != 1 {
-			t.Errorf("got %d syncs and %d waived logins, want 0 and 1", s.runs, s.world.skippedBumps)
+			t.Errorf("got %d syncs and %d skipped UID bumps, want 0 and 1", s.runs, s.world.skippedBumps)
 		}
 	})
 }

@@ -43,7 +43,7 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 				h.runRound()
 				h.world.beforeFolder, h.beforeStep = func(string) {}, func() {}
 				if countVisible(h.list(peer), moved) > 0 {
-					t.Fatalf("the push has copied the whole move: %v", h.list(peer))
+					t.Fatalf("push copied the whole move, want only half: %v", h.list(peer))
 				}
 
 				h.servers[peer].(*modelServer).isOverQuota = c.isOverQuota
@@ -51,7 +51,7 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 				h.loseVolume(local)
 				h.settle()
 				if countVisible(h.list(peer), moved) != 1 {
-					t.Errorf("the user has %v\n%s", h.list(peer), strings.Join(h.eventLog, "\n"))
+					t.Errorf("got %v, want one visible copy of the moved message\n%s", h.list(peer), strings.Join(h.eventLog, "\n"))
 				}
 			})
 		})
@@ -84,7 +84,7 @@ func TestReplicatedDeletionSurvivesTheLossOfItsServer(t *testing.T) {
 		h.loseVolume(local)
 		h.settle()
 		if countVisible(h.list(peer), deleted) > 0 {
-			t.Errorf("the user has %v", h.list(peer))
+			t.Errorf("deleted message reappeared: %v", h.list(peer))
 		}
 	})
 }

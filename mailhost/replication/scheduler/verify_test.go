@@ -73,7 +73,7 @@ func TestAliasThatMovesToAnExceptionIsNotSkipped(t *testing.T) {
 				claimed = r.Exceptions[i].Through
 			}
 			if claimed.After(movedAt) {
-				t.Fatalf("the alias counts as complete until %v after its move", claimed.Sub(movedAt))
+				t.Fatalf("alias was reported in sync until %v after it moved", claimed.Sub(movedAt))
 			}
 		}
 	})
@@ -87,7 +87,7 @@ func TestAliasThatLeavesAnExceptionIsNotSkipped(t *testing.T) {
 
 		s.paths["user01"] = "user02"
 		if r := s.play(t, 30); !slices.Equal(r.Healthy, []string{"user02"}) {
-			t.Errorf("the healthy names are %v", r.Healthy)
+			t.Errorf("healthy names = %v, want only user02", r.Healthy)
 		}
 	})
 }
@@ -96,7 +96,7 @@ func TestRoundsVerifyManyNamesInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newAliasSite(t, 3*maxLookupsPerRound).play(t, 20)
 		if behind := time.Since(r.Through); behind != 2*testRound {
-			t.Errorf("the healthy names are %v behind", behind)
+			t.Errorf("healthy names are %v behind, want two rounds", behind)
 		}
 	})
 }
@@ -122,10 +122,10 @@ func TestSlowResponseDoesNotCloseTheLink(t *testing.T) {
 
 		p.verifyLocations(t.Context(), all, round{active: peer, began: time.Now()})
 		if !all[0].mayHaveMoved() {
-			t.Error("the name counts as verified without an answer")
+			t.Error("name counted as verified although the lookup didn't return")
 		}
 		if err := <-slow.cancelled; err != nil {
-			t.Errorf("the question was cancelled: %v", err)
+			t.Errorf("lookup was canceled: %v", err)
 		}
 	})
 }

@@ -70,7 +70,7 @@ func TestLossOnBothServersIsReportedUntilAccepted(t *testing.T) {
 				p.expectWiped("after the loss", 1)
 
 				if answer := p.runRequest(replication.RecoverMissing); !strings.Contains(fmt.Sprint(answer.Notes), "had 31 messages") {
-					p.t.Errorf("the answer is %+v", answer)
+					p.t.Errorf("got answer %+v, want a note that the mailbox had 31 messages", answer)
 				}
 				for range 40 {
 					p.send(p.addLetter(), false)
@@ -194,7 +194,7 @@ func TestDeletionsAreNotReportedAsAWipe(t *testing.T) {
 				change(p)
 				for range 5 {
 					if p.runRound(); replication.ReadSummary(p, modelUser).Lost > 0 {
-						p.t.Fatal("the mailbox counts as wiped")
+						p.t.Fatal("mailbox was reported as wiped")
 					}
 				}
 			})
