@@ -11,8 +11,8 @@ import (
 )
 
 // The sender uploads queue files in batches, so that a burst of mail doesn't
-// need an RPC for every message. A round (see sender.go) sends its batch as
-// soon as it reaches either of these limits.
+// need an RPC for every message. A round sends its batch as soon as it reaches
+// either of these limits.
 const (
 	maxBatchBytes = 8 << 20
 	maxBatchFiles = 200
@@ -30,16 +30,11 @@ func (b *batch) isFull() bool { return len(b.copies) >= maxBatchFiles || b.bytes
 // addIfOutdated adds f, whose queue ID is name, to b if its copy is missing or
 // outdated and the receiver's disk quota allows.
 //
-// It compares two Versions, each a hash and size. f.diskVersion is the message
-// as we last read it, and is reset to zero whenever the queue file changes.
-// f.copyVersion is the receiver's copy.
-//
 // f.copyVersion and s.availableQuota are updated right away, as if the receiver
 // had already stored the copy. That's safe because a failed Put makes the
 // sender disconnect, and the next session gets both from the receiver.
 func (s *sender) addIfOutdated(b *batch, sp *spool, name string, f *queueFile) {
-	// f.queue is empty if the file has left the queues. Files in maildrop
-	// aren't mirrored, because Postfix hasn't checked them yet.
+	// Files in maildrop aren't mirrored, because Postfix hasn't checked them yet.
 	isUpToDate := f.hasCopy() && f.diskVersion == f.copyVersion
 	isInQueue := f.queue != maildrop && f.queue != ""
 	if isUpToDate || !isInQueue {
@@ -88,8 +83,7 @@ func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
 	if len(b.copies) == 0 {
 		return nil
 	}
-	// Advance s.mark, a unique ID for each Put that both servers store. The
-	// receiver later uses it to detect a spool that was restored from a
+	// The receiver later uses the mark to detect a spool that was restored from a
 	// snapshot (see history.go).
 	if err := s.recordNextMark(sp); err != nil {
 		return err

@@ -12,12 +12,10 @@ import (
 // This file limits the damage when the other server has been cloned, for
 // example from a VM snapshot, and both machines are running.
 //
-// A spool counts as lost when its server reconnects with a different spool, or
-// with one that has been rolled back to an earlier state (see history.go). We
-// normally respond with a takeover. A server and its clone have the same spool
-// ID but different mail, so each looks rolled back when they take turns
-// connecting. A takeover on every turn would send the same messages over and
-// over.
+// We normally take over the set of a lost spool. A server and its clone have
+// the same spool ID but different mail, so each looks rolled back when they
+// take turns connecting. A takeover on every turn would send the same messages
+// over and over.
 //
 // We can't tell which machine is the original, and either may have accepted
 // mail, so we keep mirroring both. After the first takeover, though, we block
@@ -64,9 +62,8 @@ func (st store) takeOrBlock(s set) error {
 	return errors.Join(st.rename(s.dir(), path.Join(copiesDir, spoolID+blockedInfix+rand.Text())), st.sync(copiesDir))
 }
 
-// deduplicateDetached removes duplicate copies from the detached sets. Those
-// are the sets that were renamed, because they were blocked or their spool was
-// rolled back, and now wait for an admin.
+// deduplicateDetached removes duplicate copies from the detached sets, which
+// wait for an admin.
 //
 // Without this, we'd store the whole queue again each time a clone connected.
 // If the admin then took over those sets, each message would be sent once per

@@ -56,8 +56,8 @@ const (
 	expireInterval   = time.Hour       // between expiry passes while the mirror is off
 
 	// problemThreshold is how long mail can go unmirrored before we report a
-	// problem. It must be long enough to cover a restart of mailraft-host, the
-	// daemon that runs the mirror, on either server.
+	// problem. It must be long enough to cover a restart of mailraft-host on
+	// either server.
 	problemThreshold = 90 * time.Second
 )
 
@@ -82,10 +82,9 @@ type Mirror struct {
 	// Dial connects to the other server. It must verify that the server knows
 	// the pair's shared secret.
 	Dial func(context.Context) (Conn, error)
-	// PeerMemberState returns the current state of the other server's member,
-	// meaning its mailraft cluster node. at selects the member that the server
-	// had at that time, so that a replacement that joined later isn't mistaken
-	// for it.
+	// PeerMemberState returns the current state of the other server's member. at
+	// selects the member that the server had at that time, so that a replacement
+	// that joined later isn't mistaken for it.
 	PeerMemberState func(ctx context.Context, at time.Time) MemberState
 	// IsPeerSMTPOpen reports whether the other server accepts connections on port 25.
 	IsPeerSMTPOpen func(context.Context) bool

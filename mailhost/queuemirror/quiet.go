@@ -9,12 +9,11 @@ import (
 	"mailraft/internal/platform"
 )
 
-// In each round, the sender checks the files that it's tracking for changes,
-// and then lists the queue directories to find new ones. Deferred mail can sit
-// untouched for hours, and checking each file in every round would cost more
-// than everything else we do. Postfix spreads the deferred queue over hashed
-// subdirectories, such as deferred/3. This file lets the sender skip the quiet
-// ones, meaning those that haven't changed since it last listed them.
+// Deferred mail can sit untouched for hours, and checking each file in every
+// round would cost more than everything else we do. Postfix spreads the
+// deferred queue over hashed subdirectories, such as deferred/3. This file lets
+// the sender skip the quiet ones, meaning those that haven't changed since it
+// last listed them.
 //
 // We can't afford to miss a file that has been added, removed, or delivered to
 // some of its recipients. Fortunately, Postfix moves a deferred file to the

@@ -57,9 +57,8 @@ type sender struct {
 	// files holds the queue files that we're tracking, by queue ID.
 	files    map[string]*queueFile
 	unopened int // files that the last listing couldn't open, or skipped because of maxFiles
-	// quiet holds the deferred subdirectories that haven't changed since we
-	// last listed them. A scan skips listing them, and only checks their files
-	// every few rounds. Forgetting a directory makes us list it again.
+	// quiet holds the directories that a scan needn't list. Forgetting a directory
+	// makes us list it again.
 	quiet quietDirs
 
 	conn           Conn // nil while disconnected
@@ -362,7 +361,6 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 			// session when trimming the others.
 			s.mark, s.priorHistory = welcome.Mark, greeting.History.trimAround(welcome.Mark)
 			s.applyWelcome(welcome)
-			// welcome.Origin identifies the other server's spool, if it could be read.
 			if welcome.IsOff && welcome.Origin.Spool != "" {
 				return s.deleteCopiesOfPeer(welcome.Origin)
 			}
@@ -427,9 +425,7 @@ func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) e
 	}
 
 	// Batch the files that have changed since they were copied. addIfOutdated
-	// skips any that are in maildrop or don't fit in the quota. It updates
-	// copyVersion right away, so no file is added twice. Sending a batch
-	// empties it.
+	// updates copyVersion right away, so no file is added twice.
 	var changed batch
 	for name, f := range s.files {
 		if f.hasCopy() {
@@ -558,8 +554,7 @@ func (s *sender) checkSpool(sp *spool) error {
 // finishRound tells the receiver to drop the copies of the finished files, and
 // learns the remaining quota from its reply. The round is complete if all
 // remaining copies are of mail that's still queued, even if some files have no
-// copy yet. The receiver then records the set as up to date as of start, which
-// it works out from RoundEnd.Took.
+// copy yet.
 func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, start time.Time) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err

@@ -144,9 +144,6 @@ func (s fileState) isRegular() bool  { return s.mode&unix.S_IFMT == unix.S_IFREG
 func (s fileState) isComplete() bool { return s.isRegular() && s.mode&modeReady == modeReady }
 
 // A spool is this server's open queue directory. Paths are relative to it.
-// Changes go through the embedded disk, whose runStep method lets tests
-// simulate a crash before each one. Creating or renaming a file isn't durable
-// until its directory is synced.
 type spool struct {
 	disk
 	id string // random; stored in idFile
@@ -215,9 +212,9 @@ func (sp *spool) prepare() error {
 // walk calls visit with the path of every entry under dirs whose name is a
 // valid queue ID. It doesn't follow symlinks.
 //
-// quiet is the sender's cache of unchanged hashed subdirectories, which walk
-// skips. Pass nil to list everything. A directory is cached before it's listed,
-// so the caller must clear quiet if walk fails.
+// It skips the unchanged directories in quiet. Pass nil to list everything. A
+// directory is cached before it's listed, so the caller must clear quiet if
+// walk fails.
 func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) error) error {
 	for _, dir := range dirs {
 		names, err := sp.list(dir)

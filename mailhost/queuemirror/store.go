@@ -27,10 +27,6 @@ import (
 // over. A detached set stays in copiesDir, whereas a takeover moves the set
 // through takingDir to takenDir. Each copy is a file named after its queue ID,
 // containing a digest followed by the encoded message.
-//
-// Every Put carries a Mark, which both sides store. A Greeting carries the
-// spool's history of marks. If that lacks the set's mark, the spool has been
-// rolled back and may be missing mail, so we detach the set (see history.go).
 
 const (
 	copiesDir = "copies" // the other server is still responsible for the mail
@@ -76,15 +72,14 @@ type Version struct {
 
 // A Takeover lists messages from the sender's spool that are now durably in the
 // receiver's Postfix queue. Name is the set's name in takenDir, and Messages is
-// keyed by the original queue ID. Postfix reuses those IDs, so the Identity (a
-// size and birth time) tells which file is meant.
+// keyed by the original queue ID. Postfix reuses those IDs, so the Identity
+// tells which file is meant.
 type Takeover struct {
 	Name     string
 	Messages map[string]Identity
 }
 
-// A PutRequest carries a batch of encoded messages, keyed by queue ID. Its Mark
-// consists of the Session and a serial number.
+// A PutRequest carries a batch of encoded messages, keyed by queue ID.
 type PutRequest struct {
 	Mark
 	Copies map[string][]byte
@@ -103,8 +98,7 @@ type RoundEnd struct {
 }
 
 // A store provides exclusive access to the sets in Mirror.Dir, and is only
-// valid within withStore. Its paths are relative to that directory. Creating,
-// replacing or removing a file isn't durable until the caller syncs its parent.
+// valid within withStore. Its paths are relative to that directory.
 //
 // The session, peerSpool and usedBytes fields belong to the Mirror, so they
 // persist between calls. peerSpool outlasts the session, so that we can tell
@@ -172,8 +166,6 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 		if err := st.takeReplaced(g); err != nil {
 			return err
 		}
-		// listTakeovers first finishes any takeover of this spool that's in
-		// progress. It also deletes the notes for those in g.MovedAside.
 		if w.Takeovers, err = st.listTakeovers(r.ctx, g); err != nil || len(w.Takeovers) > 0 {
 			return err
 		}

@@ -17,16 +17,13 @@ import (
 )
 
 // This file decides when to take over the other server's mail, and moves it
-// into our Postfix queue. It works on a store, which gives exclusive access to
-// the sets for the duration of a withStore call. A store embeds the Mirror, so
-// fields such as st.memberUpSince persist between calls.
+// into our Postfix queue.
 //
 // A current set is taken over when its server comes back without that spool
 // (takeReplaced), when the server is dead and has been silent for
 // Mirror.LostAfter (watch), or at an admin's request (TakeOver). A stale set is
-// only taken over if the admin confirms it. The same goes for a blocked set,
-// one that we declined to take over because its spool keeps getting lost, which
-// suggests that the server was cloned (see clone.go).
+// only taken over if the admin confirms it. The same goes for a blocked set
+// (see clone.go).
 //
 // A takeover moves the set's directory from copiesDir to takingDir, hands each
 // message to Postfix, and then moves the directory to takenDir. The other
@@ -92,8 +89,7 @@ func (s set) isCurrent() bool {
 }
 
 // isDetached reports whether the set has been renamed so that no sender can
-// modify it. That happens when its spool is rolled back, for example to a
-// snapshot, or when the set is blocked.
+// modify it.
 func (s set) isDetached() bool { return strings.Contains(s.name, ".") }
 
 // listSets returns the sets that haven't been taken over.
@@ -159,8 +155,8 @@ func (m *Mirror) maintain(ctx context.Context) error {
 
 // watch checks on a set's server, and takes over the set if the server is still
 // dead LostAfter after its last round. It reports whether the set is stranded,
-// that is, waiting for that timeout or for an admin. A stale set isn't stranded
-// if its server is running and, as far as we know, still has the spool.
+// waiting for that timeout or for an admin. A stale set isn't stranded if its
+// server is running and, as far as we know, still has the spool.
 //
 // A server counts as dead if the cluster can't reach its member and its port 25
 // is closed. We must confirm that twice. The first time is within staleAfter of
@@ -175,9 +171,9 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return false, nil
 	}
 
-	// st.peerSpool is the spool that greeted us last. If the server came back
-	// with a different or rolled-back spool and the old set is still here,
-	// takeReplaced must have found it stale. Leave it for the admin.
+	// If the server came back with a different or rolled-back spool and the old
+	// set is still here, takeReplaced must have found it stale. Leave it for the
+	// admin.
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
 	if s.isDetached() || isReplaced {
 		return true, nil
