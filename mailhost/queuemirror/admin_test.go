@@ -39,7 +39,7 @@ func TestMovingADirectoryOutOfTheSpoolDropsItsCopies(t *testing.T) {
 				a.work()
 			}
 			if s := a.mirror.Status(); b.listCopies() != nil || s.Queued != 0 {
-				t.Errorf("the queue is empty, but the copies are %q, and the status is %+v", b.listCopies(), s)
+				t.Errorf("got copies %q and status %+v, want no copies of an empty queue", b.listCopies(), s)
 			}
 		})
 	}
@@ -82,7 +82,7 @@ func TestCopiesNeedConfirmationAfterLongSurvivorOutage(t *testing.T) {
 		b.runFor(2 * defaultLostAfter)
 		b.expect(counts{})
 		if n := b.mirror.Status().Stranded; n != 1 {
-			t.Errorf("%d messages are stranded", n)
+			t.Errorf("got %d stranded messages, want 1", n)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestDiscardKeepsCurrentCopies(t *testing.T) {
 		b.expect(counts{})
 		left, err := b.mirror.Remaining()
 		if err != nil || left.Stranded != 1 || left.Live != 0 {
-			t.Fatalf("the discard has left %+v: %v", left, err)
+			t.Fatalf("after the discard: got %+v, %v; want one stranded message and none live", left, err)
 		}
 
 		b.runFor(time.Until(left.SendAt) - time.Minute)
@@ -127,25 +127,25 @@ func TestDiscardDoesNotFinishATakeover(t *testing.T) {
 			return nil
 		}
 		if _, err := b.mirror.TakeOver(t.Context(), SendCurrent); err == nil {
-			t.Fatal("the takeover has ignored a full disk")
+			t.Fatal("takeover succeeded despite a full disk")
 		}
 
 		b.beforeStep = nil
 		b.takeOver(Discard)
 		b.expect(counts{})
 		if left, err := b.mirror.Remaining(); err != nil || left.Stranded != 1 {
-			t.Errorf("the discard has left %+v: %v", left, err)
+			t.Errorf("after the discard: got %+v, %v; want one stranded message", left, err)
 		}
 
 		b.takeOver(HoldAll)
 		b.expect(counts{})
 		if held := b.list(hold); len(held) != 1 {
-			t.Errorf("on hold are %q", held)
+			t.Errorf("hold queue has %q, want one message", held)
 		}
 	})
 }
 
-// The command is killed at each of its steps, and the service takes it from there.
+// Kill the command at each step in turn. The service must finish the takeover.
 func TestHoldSendsNothingWhereverItIsInterrupted(t *testing.T) {
 	for steps, isInterrupted := 0, true; isInterrupted; steps++ {
 		withPair(t, func(t *testing.T, a, b *server) {
@@ -175,7 +175,7 @@ func TestHoldSendsNothingWhereverItIsInterrupted(t *testing.T) {
 			a.boot()
 			b.expect(counts{})
 			if held := b.list(hold); len(held) != 2 {
-				t.Fatalf("after %d steps, on hold are %q", steps, held)
+				t.Fatalf("after %d steps, hold queue has %q, want two messages", steps, held)
 			}
 
 			// Later takeovers aren't affected.
@@ -216,7 +216,7 @@ func TestUnreadableDirectoryKeepsItsCopies(t *testing.T) {
 		a.startService()
 		a.runFor(2 * problemThreshold)
 		if s := a.mirror.Status(); len(b.listCopies()) != 1 || !errors.Is(s.Problem, errNoQueue) {
-			t.Errorf("the copies are %q, and the status is %+v", b.listCopies(), s)
+			t.Errorf("got copies %q and status %+v, want one copy and errNoQueue", b.listCopies(), s)
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestTakeoverIsObeyedAfterTheMirrorWasTurnedOff(t *testing.T) {
 		defer cancel()
 		a.mirror.Run(ctx)
 		if aside := a.list(asideDir); aside != nil {
-			t.Errorf("after a week, aside are %q", aside)
+			t.Errorf("files %q are still set aside after a week", aside)
 		}
 	})
 }

@@ -49,12 +49,12 @@ func TestCloneCausesOnlyOneTakeover(t *testing.T) {
 
 				time.AfterFunc(silenceThreshold/2, a.work)
 				if n, err := b.mirror.TakeOver(t.Context(), SendCurrent); n != 0 || !errors.As(err, new(StaleError)) {
-					t.Fatalf("took over %d messages without consent: %v", n, err)
+					t.Fatalf("took over %d messages without confirmation, error %v; want none and a StaleError", n, err)
 				}
 				time.Sleep(2 * cloneWindow)
 				a.runFor(unmirroredThreshold)
 				if !b.mirror.Status().SuspectsClone {
-					t.Error("the warning ended without a decision")
+					t.Error("clone warning cleared before the admin made a decision")
 				}
 
 				time.AfterFunc(silenceThreshold/2, a.work)
@@ -99,7 +99,7 @@ func TestCloneDoesNotTakeOverTheOtherServersMail(t *testing.T) {
 			alternate()
 		}
 		if left := b.list("deferred"); len(left) != 4 {
-			t.Errorf("only %q are still queued", left)
+			t.Errorf("got deferred files %q, want 4", left)
 		}
 	})
 }

@@ -75,7 +75,7 @@ func TestRestoredReceiverDropsTheCopiesOfSentMail(t *testing.T) {
 		a.runFor(20 * time.Second)
 		b.expect(counts{"first": 1, "second": 1})
 		if copies := b.listCopies(); copies != nil {
-			t.Errorf("the copies %q are left", copies)
+			t.Errorf("got copies %q, want none", copies)
 		}
 	})
 }
@@ -96,7 +96,7 @@ func TestManyFailedCallsCauseNoTakeover(t *testing.T) {
 		b.beforeStep = nil
 		a.runFor(unmirroredThreshold)
 		if len(b.listCopies()) != 2 || b.list(incoming) != nil {
-			t.Errorf("the copies are %q, and taken over are %q", b.listCopies(), b.list(incoming))
+			t.Errorf("got copies %q and incoming files %q, want two copies and no takeover", b.listCopies(), b.list(incoming))
 		}
 	})
 }
@@ -111,7 +111,7 @@ func TestRetireOfASpoolThatWasRolledBackKeepsTheLastCopies(t *testing.T) {
 
 		a.must(a.mirror.Retire(t.Context()))
 		if err := b.mirror.Retire(t.Context()); !errors.Is(err, ErrStranded) || len(b.listCopies()) != 1 {
-			t.Errorf("got %v, and the copies %q", err, b.listCopies())
+			t.Errorf("got error %v and copies %q, want ErrStranded and one copy", err, b.listCopies())
 		}
 	})
 }

@@ -87,7 +87,7 @@ func (c *chaos) causeEvent(s *server) {
 	switch v, n := c.victim, c.IntN(100); {
 	case s.isPostfixDown.Load() && n < 30:
 		s.boot()
-		if s.mirror == nil && c.lostPower[s] { // during the fence
+		if s.mirror == nil && c.lostPower[s] { // during Reconcile
 			s.member = MemberUnknown
 			s.isPostfixDown.Store(true)
 		} else {
@@ -121,7 +121,8 @@ func (c *chaos) interfere(s *server, st step) error {
 		c.stepPostfix(s)
 	}
 
-	// The steps of a takeover and of a return are rare, so they are hit more often.
+	// Takeover and reconciliation steps are rare, so inject faults there more
+	// often.
 	odds := 400
 	if st.kind != stepList {
 		odds = 150
@@ -310,14 +311,14 @@ func (c *chaos) audit() {
 			c.isSafe[name] = true
 		}
 		if left := slices.Concat(s.listCopies(), s.list(stageDir)); left != nil {
-			c.t.Errorf("all mail is sent, but these files are left: %q", left)
+			c.t.Errorf("files remain after all mail was sent: %q", left)
 		}
 	}
 
 	for name, isSafe := range c.isSafe {
 		switch n := c.victim.delivered[name]; {
 		case n == 0 && isSafe:
-			c.t.Errorf("%s is lost", name)
+			c.t.Errorf("%s was lost", name)
 		case n == 0:
 			c.LostWithoutCopy++
 		default:

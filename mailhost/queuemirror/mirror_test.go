@@ -35,16 +35,16 @@ func TestTakeoverDeliversToEachPendingRecipientOnce(t *testing.T) {
 		for _, file := range b.list(incoming) {
 			info, _ := os.Stat(file)
 			if isExpiring := info.Mode()&modeExpire != 0; isExpiring != (b.readPending(file)[0] == "expiring") {
-				t.Errorf("%q has the mode %s", b.readPending(file), info.Mode())
+				t.Errorf("file for %q has the wrong mode %s", b.readPending(file), info.Mode())
 			}
 			if inode := fmt.Sprintf("%X", info.Sys().(*syscall.Stat_t).Ino); info.Name()[5:] != inode {
-				t.Errorf("%s has the inode %s", file, inode)
+				t.Errorf("queue ID of %s doesn't match its inode %s", file, inode)
 			}
 		}
 
 		b.expect(counts{"done": 1, "bounced": 1, "pending": 1, "expiring": 1, "requeued": 1, "new": 1})
 		if files := b.list(hold); len(files) != 1 {
-			t.Errorf("held are %q", files)
+			t.Errorf("hold queue has %q, want one message", files)
 		}
 	})
 }
@@ -55,12 +55,12 @@ func TestNewAndIncompleteFilesAreNotMirrored(t *testing.T) {
 		a.must(os.Chmod(a.accept(incoming, "incomplete"), 0o600))
 		a.work()
 		if copies := b.listCopies(); copies != nil {
-			t.Errorf("young files have the copies %q", copies)
+			t.Errorf("got copies %q of files that are too new to mirror", copies)
 		}
 
 		a.runFor(unmirroredThreshold)
 		if copies := b.listCopies(); len(copies) != 1 {
-			t.Errorf("one file is complete, but the copies are %q", copies)
+			t.Errorf("got copies %q, want only the complete file", copies)
 		}
 	})
 }
@@ -106,19 +106,19 @@ func TestUnchangedFileIsSentOnce(t *testing.T) {
 	time.Sleep(2 * ctimeGranularity)
 	a.work()
 	if sent != 1 {
-		t.Errorf("after a retry and a restart, the file was sent %d times", sent)
+		t.Errorf("file was sent %d times after a retry and a restart, want 1", sent)
 	}
 
 	a.attempt(file)
 	a.work()
 	if sent != 2 {
-		t.Errorf("after a delivery, the file was sent %d times", sent)
+		t.Errorf("file was sent %d times after a delivery, want 2", sent)
 	}
 }
 
 func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	cases := map[string]struct {
@@ -169,7 +169,7 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 				}
 				a.runFor(20 * time.Minute)
 				if isTaken := b.list(incoming) != nil; isTaken != c.isTaken {
-					t.Errorf("taken over: %t", isTaken)
+					t.Errorf("taken over = %t, want the opposite", isTaken)
 				}
 			})
 		})
@@ -178,7 +178,7 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 
 func TestStaleCopiesNeedConfirmation(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for choice, want := range map[TakeoverMode]counts{SendAll: {"old": 1}, Discard: {}} {
@@ -196,7 +196,7 @@ func TestStaleCopiesNeedConfirmation(t *testing.T) {
 				t.Fatalf("got %v", err)
 			}
 			if n := b.mirror.Status().Stranded; n != 1 {
-				t.Errorf("%d messages are stranded", n)
+				t.Errorf("got %d stranded messages, want 1", n)
 			}
 			b.expect(counts{})
 
@@ -216,7 +216,7 @@ func TestRunningServerKeepsItsMail(t *testing.T) {
 		a.runFor(unmirroredThreshold)
 		time.AfterFunc(silenceThreshold/2, a.work)
 		if n, err := b.mirror.TakeOver(t.Context(), SendAll); n != 0 || err != nil {
-			t.Errorf("took over %d messages: %v", n, err)
+			t.Errorf("took over %d messages, error %v; want 0 and no error", n, err)
 		}
 	})
 }
@@ -292,7 +292,7 @@ func TestReturningServerMovesAsideOnlyWhatTheOtherOneHas(t *testing.T) {
 			then := time.Now().Add(-time.Duration(6+age)*24*time.Hour - time.Hour)
 			a.must(os.Chtimes(filepath.Dir(aside[0]), then, then))
 			if a.work(); len(a.list(asideDir)) != want {
-				t.Errorf("after %d days, aside are %q", 6+age, a.list(asideDir))
+				t.Errorf("after %d days, wrong number of files set aside: %q", 6+age, a.list(asideDir))
 			}
 		}
 	})
@@ -303,7 +303,7 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 		"it cannot be written": func(b *server) {
 			b.must(os.Remove(filepath.Join(b.dir, hold)))
 			if _, err := b.mirror.TakeOver(b.t.Context(), SendCurrent); err == nil {
-				b.t.Error("the takeover has not failed")
+				b.t.Error("takeover succeeded, want an error")
 			}
 		},
 		"it was lost since": func(b *server) {
@@ -322,7 +322,7 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 			a.boot()
 			a.runFor(unmirroredThreshold)
 			if len(a.list(hold)) != 1 {
-				t.Errorf("%s, but the message has left the first queue", name)
+				t.Errorf("%s, but the message was removed from the original queue", name)
 			}
 		})
 	}
@@ -330,7 +330,7 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 
 func TestFloodIsLimitedToAQuarterOfFreeSpaceAndReported(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	withPair(t, func(t *testing.T, a, b *server) {
@@ -362,7 +362,7 @@ func TestFloodIsLimitedToAQuarterOfFreeSpaceAndReported(t *testing.T) {
 
 func TestLogsCountTowardTheQuota(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	withPair(t, func(t *testing.T, a, b *server) {
@@ -393,10 +393,10 @@ func TestReceiverEnforcesTheQuota(t *testing.T) {
 		a.accept("deferred", "uncopied")
 		a.attempt(file)
 		if err := a.sender.runRound(t.Context()); !errors.Is(err, errQuotaExceeded) {
-			t.Errorf("a sender that expects more room gets %v", err)
+			t.Errorf("sender with an outdated quota got %v, want errQuotaExceeded", err)
 		}
 
-		// A copy that does not grow is still replaced.
+		// A copy is still replaced if it doesn't grow.
 		a.runFor(unmirroredThreshold)
 		a.shutDown()
 		b.takeOver(SendCurrent)
@@ -437,17 +437,17 @@ func TestPostfixUserCannotEscapeTheSpool(t *testing.T) {
 			syscall.Mkfifo(a.locate("trace", filepath.Base(file)), 0o600),
 			syscall.Mkfifo(a.locate("active", "ABCDEF2"), modeReady)))
 		if foreign := a.accept(incoming, "of another user"); os.Chown(foreign, os.Geteuid()+1, -1) != nil {
-			a.must(os.Remove(foreign)) // only root can try that
+			a.must(os.Remove(foreign)) // requires root
 		}
 		a.runFor(unmirroredThreshold)
 		a.shutDown()
 
 		b.must(errors.Join(os.Rename(b.locate(incoming, ""), b.locate("real", "")), os.Symlink(outside, b.locate(incoming, ""))))
 		if _, err := b.mirror.TakeOver(t.Context(), SendCurrent); err == nil {
-			t.Error("a link was accepted as a queue")
+			t.Error("a symlink was accepted as a queue directory")
 		}
 		if entries, _ := os.ReadDir(outside); len(entries) != 1 {
-			t.Errorf("outside of the spool are %v", entries)
+			t.Errorf("files were created outside the spool: %v", entries)
 		}
 
 		b.must(errors.Join(os.Remove(b.locate(incoming, "")), os.Rename(b.locate("real", ""), b.locate(incoming, ""))))
@@ -464,7 +464,7 @@ func TestRetireDeletesOnlyCopiesWhoseOriginalIsConfirmed(t *testing.T) {
 
 		a.isPartitioned = true
 		if err := a.mirror.Retire(t.Context()); !errors.Is(err, ErrStranded) || len(a.listCopies()) != 1 {
-			t.Errorf("without the other server: %v, and the copies %q", err, a.listCopies())
+			t.Errorf("with the other server down: got error %v and copies %q, want ErrStranded and one copy", err, a.listCopies())
 		}
 
 		a.isPartitioned = false
@@ -474,14 +474,14 @@ func TestRetireDeletesOnlyCopiesWhoseOriginalIsConfirmed(t *testing.T) {
 			b.work()
 		}
 		if s := b.mirror.Status(); a.listCopies() != nil || b.listCopies() != nil || !s.IsOff || s.Problem != nil {
-			t.Errorf("the copies are %q and %q, and the status is %+v", a.listCopies(), b.listCopies(), s)
+			t.Errorf("got copies %q and %q, status %+v; want no copies and the mirror off", a.listCopies(), b.listCopies(), s)
 		}
 	})
 }
 
 func TestHashedQueuesAreRejected(t *testing.T) {
 	if usual, old := CheckHashing([]string{"deferred", "defer"}), CheckHashing([]string{"deferred", "bounce"}); usual != nil || old == nil {
-		t.Errorf("the default gets %v, and a hashed bounce %v", usual, old)
+		t.Errorf("got %v for the default and %v for a hashed bounce directory, want only the second to fail", usual, old)
 	}
 }
 

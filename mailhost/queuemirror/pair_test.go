@@ -107,7 +107,7 @@ func (s *server) boot() {
 	s.startService()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
 	defer cancel()
-	_ = s.mirror.Reconcile(ctx) // Postfix starts in any case
+	_ = s.mirror.Reconcile(ctx) // Postfix starts regardless
 	s.member = MemberUp
 	s.isPostfixDown.Store(false)
 }

@@ -50,7 +50,7 @@ func (s *server) expectCopied(want ...string) {
 	}
 
 	if slices.Sort(pending); !slices.Equal(pending, want) {
-		s.t.Errorf("the copies have the recipients %v, want %v", pending, want)
+		s.t.Errorf("copies have recipients %v, want %v", pending, want)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestRoundsDoNotListAQuietDirectory(t *testing.T) {
 	a.work()
 
 	if accesses != 1 {
-		t.Errorf("the round has accessed the directory %d times, want only a look at its ctime", accesses)
+		t.Errorf("round accessed the directory %d times, want only a ctime check", accesses)
 	}
 }
 
@@ -155,6 +155,6 @@ func TestFileThatIsReplacedDuringARoundKeepsItsCopy(t *testing.T) {
 func TestWholeSecondCtimeSettlesOnlyInTheNextSecond(t *testing.T) {
 	changed := time.Unix(10, 0)
 	if isSettled(changed, changed.Add(900*time.Millisecond)) {
-		t.Error("it has settled, although another change in that second would get the same ctime")
+		t.Error("isSettled = true, but another change in the same second would get the same ctime")
 	}
 }
