@@ -10,17 +10,12 @@ import (
 )
 
 // This file connects the engine to package resubmit. When a mailbox server
-// fails, the leader activates another copy of its database and resubmits
-// (redelivers) recent mail. Resubmission adds load, so it pauses under back
-// pressure: when any member is low on disk space or memory, or the queue is too
-// long.
+// fails, the leader activates another copy of its database and resubmits recent
+// mail. Resubmission adds load, so it pauses under back pressure.
 
-// runLeaderTasks runs for one Raft term as leader, until ctx is done. The
-// active manager decides when to fail over, and the driver carries out resubmit
-// requests, each of which names a set of mail to redeliver.
+// runLeaderTasks runs for one Raft term as leader, until ctx is done.
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
-	// The detector tells the leader whether a mailbox server's whole host is down.
 	t.Detector = e.hostDetector
 
 	var tasks sync.WaitGroup

@@ -19,8 +19,8 @@ import (
 //
 //   - a Unix socket for the CLI
 //   - an HTTP port for health checks and metrics
-//   - on a witness (a member that votes but handles no mail), a second HTTP
-//     port that tells HAProxy which mailbox server is active
+//   - on a witness, a second HTTP port that tells HAProxy which mailbox server
+//     is active
 //   - under systemd, a Unix socket for monitoring
 //   - the cluster port, which members also use to talk to each other, for
 //     remote clients with a certificate

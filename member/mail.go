@@ -29,9 +29,8 @@ import (
 // SMTP ports, which openPorts opens later. Clients get a 421 reply until the
 // server's Gate, m.queue, is ready to accept mail.
 //
-// A witness (a member that votes but doesn't accept or deliver mail) has the
-// same components, but no SMTP ports. It only uses the transports to send
-// alerts.
+// A witness has the same components, but no SMTP ports. It only uses the
+// transports to send alerts.
 func (m *Member) openMail() error {
 	out := m.newTransport()
 	m.startVerifier(out)
@@ -44,20 +43,17 @@ func (m *Member) openMail() error {
 	}
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
 	m.mailboxInventories = &copies.Inventories{State: m.fsm, Reader: reader}
-	// Wrap the network transport in two layers. The outer one avoids duplicates
-	// by taking an inventory: it checks over IMAP whether the mailbox already
-	// has a message that's being redelivered. The inner one (callout)
-	// double-checks "unknown recipient" rejections, which a server with a
-	// broken user database gives for everyone.
+	// Wrap the network transport in two layers. The outer one avoids duplicates by
+	// taking an inventory. The inner one (callout) double-checks "unknown
+	// recipient" rejections, which a server with a broken user database gives for
+	// everyone.
 	verified := callout.Transport{ProbingTransport: out, Verifier: m.recipientVerifier}
 	for _, scheme := range remote.Schemes {
 		m.transports[scheme] = inventory.Transport{ProbingTransport: verified, Reader: reader, Now: m.now}
 	}
 	m.onClose(out.Close)
 	// Record in-flight deliveries on disk, so that if a message crashes the
-	// process, the next process knows which messages to suspect. crashReport is
-	// the path of the previous process's crash output, or "" if it didn't
-	// crash.
+	// process, the next process knows which messages to suspect.
 	crashReport, err := datadir.OpenCrashReport(m.cfg.Dir)
 	if err != nil {
 		return err
@@ -73,7 +69,6 @@ func (m *Member) openMail() error {
 	}
 	m.closeOnStop("in-flight deliveries file", m.inFlight)
 	// Start delivering and monitoring the mailbox servers in the background.
-	// Delivery only runs while the lease shows recent contact with a majority.
 	m.Deliver(m.transports, m.node.Lease(), m.greeter.HasUnreportedRevert)
 
 	log := m.log.Named("smtp")
@@ -134,11 +129,9 @@ func (e *Engine) now() mail.Time {
 	return now
 }
 
-// startVerifier starts the recipient verifier. It checks that an address exists
-// with a callout: a MAIL and RCPT without a message, sent through out. It only
-// trusts a rejection if the server accepts another recipient: a known one
-// (ControlRecipients), or postmaster if there are none. Results are shared
-// through the replicated state (Share).
+// startVerifier starts the recipient verifier. Its callouts are sent through
+// out. It only trusts a rejection if the server accepts another recipient: a
+// known one (ControlRecipients), or postmaster if there are none.
 func (m *Member) startVerifier(out *remote.Transport) {
 	m.recipientVerifier = callout.New(m.ctx, callout.Config{
 		SendRcpt:          out.VerifyRecipient,

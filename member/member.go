@@ -179,10 +179,9 @@ func (m *Member) openStores() error {
 		stores, err = datadir.OpenStores(&m.cfg, m.log, m.fatal)
 	}
 
-	// useStores returns err if opening failed, and otherwise registers a
-	// cleanup that closes the stores. Cleanups run in reverse order, so the
-	// background tasks finish first, then the tracker closes (if it was
-	// opened), and then the stores.
+	// useStores registers a cleanup that closes the stores. Cleanups run in
+	// reverse order, so the background tasks finish first, then the tracker closes
+	// (if it was opened), and then the stores.
 	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
 	m.onClose(m.work.Wait)
@@ -307,8 +306,7 @@ func peerID(c net.Conn) (mail.MemberID, bool) {
 }
 
 // startServices starts the engine's background tasks (Engine.Serve), followed
-// by those that only a real member runs. m.spawn is like m.work.Go, but passes
-// m.ctx to the task.
+// by those that only a real member runs.
 func (m *Member) startServices() {
 	m.Serve(m.clusterPort.Listener(port.Content))
 	m.work.Go(func() { m.authority.ServeJoins(m.ctx, m.clusterPort.Listener(port.Join)) })
@@ -316,14 +314,13 @@ func (m *Member) startServices() {
 	m.spawn(m.authority.MaintainCertificate)
 	m.work.Go(m.publishSettings)
 	m.spawn(m.restartToHeal)
-	// Totaling the Safety Net (the mail retained after delivery) scans much of
-	// the state, and reading corrupt data would be fatal.
+	// Totaling the Safety Net scans much of the state, and reading corrupt data
+	// would be fatal.
 	m.spawnUnlessCorrupt(m.stores.CountDeliveries)
 	m.spawn(m.scheduleHashComparisons)
 	m.work.Go(m.awaitReady)
 	m.startRates()
 	m.spawn(m.alerter.Run)
-	// Evaluate the status regularly, so that it shows how long each problem has lasted.
 	m.work.Go(m.observeStatus)
 	m.work.Go(m.serveRPCs)
 	m.work.Go(func() {
@@ -343,9 +340,8 @@ func (m *Member) startServices() {
 // /readyz reports the reason.
 func (m *Member) Ready() <-chan struct{} { return m.ready }
 
-// awaitReady closes m.ready when the conditions described at Ready are met. The
-// lease is the leader's short-lived permission to deliver mail, so a valid one
-// proves recent contact with a quorum.
+// awaitReady closes m.ready when the conditions described at Ready are met. A
+// valid lease proves recent contact with a quorum.
 func (m *Member) awaitReady() {
 	defer close(m.ready)
 	const interval = 50 * time.Millisecond

@@ -18,9 +18,8 @@ import (
 )
 
 // Any member can serve "mailraft status". It collects a report from each member
-// and passes them to package admin/status for evaluation, through adminHost, a
-// wrapper for Member. This file builds the local report and fetches the others.
-// The report's fields are documented in package admin/api.
+// and passes them to package admin/status for evaluation. This file builds the
+// local report and fetches the others.
 
 // Ready returns the checks that determine whether this member accepts mail. It
 // implements admin.Host.
@@ -91,10 +90,8 @@ const reportTimeout = time.Second
 
 // localReport returns this member's contribution to the cluster status.
 func (m *Member) localReport() api.MemberReport {
-	// SplitDetours separates out the destinations that other members are
-	// delivering to for us (detours). They get a notice, which is a line of
-	// text for the administrator, rather than being shown as down. It also
-	// returns notices for stalled deliveries and restart loops.
+	// Destinations that other members are delivering to for us get a notice rather
+	// than being shown as down.
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	totals := m.countMail()
 	// A standalone member is one that wasn't started by systemd, which sets
@@ -118,10 +115,7 @@ func (m *Member) localReport() api.MemberReport {
 	}
 
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
-	// The greeter, which compares our data with other members' when they
-	// connect, gives a reason if ours is too old for us to vote. Either our
-	// disk was rolled back, we discarded a corrupt log and state, or the
-	// cluster was recovered without us.
+	// The greeter gives a reason if our data is too old for us to vote.
 	reason, _ := m.greeter.Restriction()
 	r.RolledBack = reason != ""
 	if !m.id.Witness {
@@ -130,9 +124,7 @@ func (m *Member) localReport() api.MemberReport {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
 
-	// We're flapping if the process has died soon after starting several times
-	// in a row. If the restarts also interrupt deliveries, it's a restart loop,
-	// for which SplitDetours has already returned a notice.
+	// SplitDetours has already returned a notice for a restart loop.
 	if m.inFlight.IsFlapping() && !m.inFlight.InRestartLoop() {
 		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
 	}
@@ -156,8 +148,6 @@ func (m *Member) localReport() api.MemberReport {
 	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), m.milters, m.smtpPorts, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.activeManager)
-		// Resubmit requests are delayed while any member other than a witness
-		// is short of a resource.
 		_, r.LeaderView.RequestDelayReason = m.boundaryPressure()
 	}
 	return r
@@ -179,14 +169,14 @@ func (m *Member) disconnectedPeers() map[mail.MemberID]mail.Duration {
 // and every member whose content replication connection is up. Those that don't
 // respond within reportTimeout are omitted.
 //
-// If we have no lease (the leader's permission to deliver mail), we may be
-// isolated, so it asks all members, to see whether mail is flowing without us.
+// If we have no lease, we may be isolated, so it asks all members, to see
+// whether mail is flowing without us.
 func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 
 	own := m.localReport()
-	// connectedPeers and peerContacts each return a new map from ID to address.
+	// connectedPeers and peerContacts each return a new map.
 	peers := m.connectedPeers()
 	if own.LeaseLeft == 0 {
 		peers = m.peerContacts()

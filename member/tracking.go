@@ -41,9 +41,9 @@ func (m *Member) openTracker() (err error) {
 	return nil
 }
 
-// ownShard returns this member's shard, the group of members that store the
-// same mail. It returns false if the member is a witness, which has no shard,
-// or isn't in the replicated state yet. It implements tracker.Config.Shard.
+// ownShard returns this member's shard. It returns false if the member is a
+// witness, which has no shard, or isn't in the replicated state yet. It
+// implements tracker.Config.Shard.
 func (e *Engine) ownShard() (shard tables.Shard, ok bool) {
 	self := e.fsm.Settings().Member(e.id.ID)
 	if self == nil {

@@ -13,7 +13,7 @@ import (
 // HAProxy on each mailbox server finds out which server is active by polling
 // the members' /active endpoints. If the two mailbox servers are cut off from
 // each other and a failover occurs, the old active server can only hear about
-// it from the witness, a third member that votes but handles no mail.
+// it from the witness.
 //
 // The witness's endpoint must therefore be reachable over the network. We don't
 // manage a firewall on the witness, though, so its regular health listener

@@ -119,10 +119,6 @@ func (a *Alerter) Run(ctx context.Context) {
 			continue
 		}
 
-		// A health alert is due once a new problem or a change in health,
-		// including a recovery, has lasted for settleTime, subject to a rate
-		// limit. It lists the problems that have started or ended since the
-		// last one.
 		if !w.isDue(now, a.Last(), &st) {
 			continue
 		}

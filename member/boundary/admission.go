@@ -111,8 +111,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 		return enroll.Response{}, err
 	}
 
-	// Read back whether the token made the member a witness, which votes but
-	// doesn't accept or deliver mail.
+	// Read back whether the token made the member a witness.
 	added := auth.State.Settings().Member(req.Member.ID)
 	response.Witness = added != nil && added.Witness
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
@@ -120,8 +119,7 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 }
 
 // shareNewSecret returns the new CA's secret, encrypted to a joining member's
-// public key. It returns nil unless a rotation (replacement) of the CA is in
-// progress.
+// public key. It returns nil unless a CA rotation is in progress.
 func (auth *Authority) shareNewSecret(b *tables.Boundary, publicKey string) ([]byte, error) {
 	if b.Rotation == nil {
 		return nil, nil
@@ -145,8 +143,8 @@ func newJoinResponse(b *tables.Boundary, index uint64, cert []byte) enroll.Respo
 }
 
 // admitClient enrolls an API client and issues its certificate. The signing
-// CA's pin (a hash of its public key) is recorded so that the client can be
-// removed when that CA is replaced.
+// CA's pin is recorded so that the client can be removed when that CA is
+// replaced.
 func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {

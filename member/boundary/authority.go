@@ -24,14 +24,6 @@ import (
 // Authority issues certificates from the cluster's certificate authority (CA).
 // It admits members and API clients that present a join token, renews client
 // certificates, and keeps this member's own certificate valid.
-//
-// The CA's private key is stored in the replicated state, encrypted with a
-// secret that all members share. Any member can therefore sign certificates,
-// including its own.
-//
-// Replacing the CA is called a rotation. Boundary.CA is always the CA that
-// signs. During a rotation, Boundary.Rotation.CA is trusted too. It holds the
-// new CA until that starts signing, and the old one afterward.
 type Authority struct {
 	Identity     *datadir.Identity
 	State        *fsm.FSM
@@ -47,7 +39,7 @@ type Authority struct {
 // NewCA generates a new CA and returns the command that starts a rotation to
 // it. The CA's key is encrypted with a new secret, which in turn is encrypted
 // to each current member's public key (m.Key). The command identifies the new
-// CA and the one it replaces by their pins, which are public key hashes.
+// CA and the one it replaces by their pins.
 func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	settings := auth.State.Settings()
 	b := settings.Boundary
@@ -131,10 +123,10 @@ func (auth *Authority) boundaryWithIndex() (tables.Boundary, uint64) {
 	return b, v.Applied().Index
 }
 
-// statePredatesCAFiles reports whether this member's copy of the replicated state is
-// older than the CA certificates on its disk, which are current as of log index
-// CAIndex. This can happen while the member is receiving or replaying the
-// state, which may then contain CAs that were replaced long ago.
+// statePredatesCAFiles reports whether this member's copy of the replicated
+// state is older than the CA certificates on its disk. This can happen while
+// the member is receiving or replaying the state, which may then contain CAs
+// that were replaced long ago.
 func (auth *Authority) statePredatesCAFiles() bool {
 	at, _ := auth.State.Applied()
 	return at < auth.Identity.CAIndex

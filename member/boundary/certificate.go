@@ -17,9 +17,7 @@ import (
 )
 
 // This file keeps this member's certificate valid. The certificate is renewed
-// before it expires, and also when an administrator rotates (replaces) the
-// cluster's certificate authority (CA). The replicated state holds the signing
-// CA in Boundary.CA, and the progress of a rotation in Boundary.Rotation. A
+// before it expires, and also when an administrator rotates the cluster's CA. A
 // rotation has three steps:
 //
 //   - Trust: an administrator adds the new CA as Rotation.CA. The old one still
@@ -201,9 +199,9 @@ func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 	return bytes.Equal(leaf.AuthorityKeyId, ca.SubjectKeyId), nil
 }
 
-// trustedPins returns the pins (public key hashes) of the newest CA that this
-// member trusts and the CA that signed its certificate. The caller must already
-// have saved b.CA with trustCAs.
+// trustedPins returns the pins of the newest CA that this member trusts and the
+// CA that signed its certificate. The caller must already have saved b.CA with
+// trustCAs.
 //
 // The newest CA is b.CA, except during a rotation's trust step. It's then the
 // one in b.Rotation, provided that this member has saved it.

@@ -93,8 +93,7 @@ func ClientSerial(dir string) string {
 // within weeks of expiring (see pki.WarnAt). Until then, it's left for the next
 // command to retry.
 func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) error {
-	// Check without the lock first, since renewal is rarely due. Unlike
-	// enroll.Open, Read returns a copy that can't be updated.
+	// Check without the lock first, since renewal is rarely due.
 	creds, err := enroll.Read(dir)
 	if err != nil || now.Before(pki.RenewAt(creds.Cert.Leaf)) {
 		return err

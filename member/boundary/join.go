@@ -50,7 +50,6 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 		return nil, err
 	}
 	id.Boundary = resp.Boundary
-	// The CA certificates we received are current as of this log index.
 	id.CAIndex = resp.Index
 	id.Witness = resp.Witness
 	// The secret decrypts the CA key in the replicated state.
@@ -64,7 +63,7 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 func IsTemporary(err error) bool { return errors.As(err, new(enroll.TemporaryError)) }
 
 // IsWitnessToken reports whether text is a well-formed join token for a
-// witness, a member that votes but doesn't accept or deliver mail.
+// witness.
 func IsWitnessToken(text string) bool {
 	token, err := pki.ParseToken(text)
 	return err == nil && token.Witness

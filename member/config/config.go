@@ -81,8 +81,7 @@ type HTTP struct {
 
 // Disk configures the free disk space thresholds. As space runs out, we first
 // defer mail from the heaviest clients (see LowSpaceThreshold). Then we pause
-// resubmission, the redelivery of mail that a mailbox server has lost, and
-// finally we reject all new mail.
+// resubmission, and finally we reject all new mail.
 type Disk struct {
 	MinSpace    string `toml:"space-min"`    // new mail is rejected below this; default 1GiB
 	SpaceMedium string `toml:"space-medium"` // resubmission pauses below this; default twice space-min

@@ -16,8 +16,7 @@ import (
 
 // Deliver configures this member's outgoing connections, including source
 // addresses, DNS resolvers and credentials. Settings for an individual next hop
-// (a server that mail is relayed to) are replicated instead; see "mailraft
-// directory next-hop".
+// are replicated instead; see "mailraft directory next-hop".
 type Deliver struct {
 	Hello           string   `toml:"hello"`           // EHLO name; defaults to Config.Hostname
 	SourceAddresses []string `toml:"source-address"`  // at most one IPv4 and one IPv6; chosen by the OS if unset

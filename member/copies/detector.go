@@ -39,9 +39,8 @@ const (
 )
 
 // Detector is a failure detector for the hosts that run database copies. It
-// runs on every Raft voter, including witnesses (members that vote but don't
-// deliver mail), and works without a leader, since the dead host may be the
-// leader's.
+// runs on every Raft voter, including witnesses, and works without a leader,
+// since the dead host may be the leader's.
 //
 // Set the exported fields before calling any methods. The methods are safe for
 // concurrent use.
@@ -225,7 +224,6 @@ type hostVote struct {
 }
 
 // hostVoteMethod is the RPC that requests a voter's vote on a member's host.
-// Kind identifies it on the wire.
 var hostVoteMethod = link.Method[mail.MemberID, hostVote]{Kind: 0x39}
 
 // HandleRequests registers the RPC handler that the leader calls to get this

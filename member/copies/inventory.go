@@ -76,8 +76,7 @@ func (in *Inventories) ProbeIMAP(ctx context.Context) {
 // that INBOX is readable. It doesn't on a passive copy, where Dovecot would
 // create a missing INBOX that may not merge with the real one.
 //
-// Either way, the Reader records the outcome. Reader.Failure reports an error
-// after three failures in a row, and until the next success.
+// Either way, the Reader records the outcome.
 func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string) error {
 	if !c.isActive {
 		return in.Reader.TestLogin(ctx, c.IMAP, mailbox)
@@ -130,9 +129,8 @@ func (in *Inventories) imapCopies() (copies []imapCopy) {
 }
 
 // sampleMailboxes returns a few of d's mailboxes. It takes them from the Safety
-// Net, the cluster's store of recently delivered mail. It uses the oldest
-// deliveries, because newer mailboxes may not have been replicated to every
-// copy yet.
+// Net. It uses the oldest deliveries, because newer mailboxes may not have been
+// replicated to every copy yet.
 func sampleMailboxes(v *tables.View, d tables.Database) (mailboxes []string) {
 	const wanted, maxDeliveries = 3, 30
 	n := 0

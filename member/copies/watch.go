@@ -2,9 +2,8 @@
 // view, so that the cluster can fail over when a mailbox server dies. It only
 // gathers evidence. The leader decides whether a copy is healthy, based on
 // reports from a majority of the members. The reports go to its
-// resubmit.Manager. Each one also carries the sender's back pressure (how short
-// it is of disk, memory and queue space), so that the leader can pause
-// resubmission.
+// resubmit.Manager. Each one also carries the sender's back pressure, so that
+// the leader can pause resubmission.
 //
 // [NewWatch] sets up the health checks and reports their results (findings) to
 // the leader. [Detector] pings the servers' hosts, so that a dead host can be
@@ -67,9 +66,8 @@ func NewWatch(c WatchConfig) *resubmit.Watch {
 	}
 }
 
-// targets returns the copies to probe. Witnesses (members that vote but don't
-// deliver mail) don't probe, so it returns nil on a witness, or on a new member
-// that doesn't know yet whether it is one.
+// targets returns the copies to probe. Witnesses don't probe, so it returns nil
+// on a witness, or on a new member that doesn't know yet whether it is one.
 func (w WatchConfig) targets() (list []resubmit.Target) {
 	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
 		return nil

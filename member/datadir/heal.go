@@ -16,16 +16,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The log and state are fully replicated, so a member can recover from
-// corruption ("damage") in either by moving both aside and fetching them again.
-// We call this healing. The member keeps its identity and message content. It
-// has forgotten log entries that it acknowledged, so it's treated like a member
-// whose disk was rolled back to an older image: MarkRolledBack stops it from
-// voting until it has caught up.
+// The log and state are fully replicated, so a member can heal by moving both
+// aside and fetching them again. The member keeps its identity and message
+// content. It has forgotten log entries that it acknowledged, so it's treated
+// like a member whose disk was rolled back to an older image: MarkRolledBack
+// stops it from voting until it has caught up.
 //
-// This file handles the on-disk steps, and tracks their progress in marks,
-// which are small files in the identity directory. Package peering decides when
-// it's safe to heal.
+// This file handles the on-disk steps, and tracks their progress in marks.
+// Package peering decides when it's safe to heal.
 
 // Healing is the on-disk record of a member's most recent healing.
 type Healing struct {

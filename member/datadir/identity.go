@@ -52,9 +52,6 @@ import (
 // when the member founds or joins a cluster, and its exported fields are stored
 // in member.json. A host that loses its data directory can only rejoin as a new
 // member.
-//
-// The member's certificate is issued by a certificate authority (CA) that the
-// whole cluster shares.
 type Identity struct {
 	// ID is shown to administrators as the "queue database ID".
 	ID   mail.MemberID `json:"queue_database_id"`
@@ -65,8 +62,7 @@ type Identity struct {
 	// configured one.
 	Addr   string `json:"address"`
 	Starts uint64 `json:"starts"` // number of times the member has started; reported to the leader
-	// Witness is set if the member votes but doesn't accept or deliver mail.
-	// It's duplicated from the replicated state, because a new member has to
+	// Witness is duplicated from the replicated state, because a new member has to
 	// open its ports before it receives the state.
 	Witness bool `json:"witness,omitempty"`
 	// CAIndex is the log index that this directory's CA certificates are

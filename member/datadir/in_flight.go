@@ -33,10 +33,8 @@ type InFlight struct {
 	pendingFaults []mail.AttemptResult // set at startup; see PendingFaults
 	onWriteError  func(error)
 
-	// These are set by watchRestarts. inRestartLoop means that several short
-	// runs (processes that died before stableUptime) ended while delivering the
-	// same message. flapping means that there were several short runs in a row,
-	// whatever they were doing. The file at shortRunsPath counts them.
+	// These are set by watchRestarts. The file at shortRunsPath counts the
+	// consecutive short runs.
 	inRestartLoop atomic.Bool
 	flapping      atomic.Bool
 	shortRunsPath string
@@ -72,9 +70,7 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 		f.Close()
 		return nil, fmt.Errorf("read in-flight deliveries file: %w", err)
 	}
-	// Count each message's interrupted deliveries, in a separate file. If that
-	// reveals a restart loop and pendingFaults is empty, watchRestarts fills it
-	// with the messages behind the loop.
+	// Count each message's interrupted deliveries, in a separate file.
 	fl.watchRestarts(filepath.Join(dir, interruptedName), interrupted)
 	return fl, nil
 }

@@ -19,8 +19,8 @@ type Offline struct {
 
 // OpenOffline locks the data directory and opens its stores as the member would
 // at startup, except that it doesn't count as a start in Identity.Starts. If
-// the member crashed while moving corrupt stores aside (healing), OpenOffline
-// finishes that first. See [OpenStores] for fatal.
+// the member crashed while healing, OpenOffline finishes that first. See
+// [OpenStores] for fatal.
 func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offline, error) {
 	unlock, err := files.LockDir(c.Dir)
 	if err != nil {

@@ -12,12 +12,11 @@ import (
 
 // This file detects two ways in which a member can keep restarting.
 //
-// A restart loop is when the same message is in flight (being delivered) at the
-// end of several short-lived processes, for example because it triggers the OOM
-// killer. A clean shutdown never leaves a message in flight. The member obtains
-// a new delivery lease from the leader each time it starts, so without this
-// check no other member would take over, and it would retry the same deliveries
-// forever.
+// A restart loop is when the same message is in flight at the end of several
+// short-lived processes, for example because it triggers the OOM killer. A
+// clean shutdown never leaves a message in flight. The member obtains a new
+// delivery lease from the leader each time it starts, so without this check no
+// other member would take over, and it would retry the same deliveries forever.
 //
 // Flapping is a series of short runs that didn't shut down cleanly, whether or
 // not they were delivering anything. An idle member that's flapping doesn't
@@ -74,11 +73,10 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (inLoop bool
 // file of interruption counts, and inFlight holds a fault for each message that
 // the previous process left in flight.
 //
-// A fault is a report that blames a message for ending the process, and the
-// cluster suspends a message after two. If the process crashed, as in a panic,
-// every message in flight gets a fault. If it was killed, as by SIGKILL, the
-// messages only get one when a loop is detected. A message that gets every
-// member killed is therefore suspended after the second loop.
+// The cluster suspends a message after two faults. If the process crashed, as
+// in a panic, every message in flight gets a fault. If it was killed, as by
+// SIGKILL, the messages only get one when a loop is detected. A message that
+// gets every member killed is therefore suspended after the second loop.
 func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
 	inLoop, suspects, err := countInterruptions(path, inFlight)
 	if err != nil {

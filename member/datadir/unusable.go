@@ -38,16 +38,10 @@ func (id *Identity) MarkUnusable(why error) error {
 	return errors.Join(why, id.SetMark(fileUnusable, why.Error()))
 }
 
-// A mark is a small file in the identity directory that makes a restriction or
-// a pending report survive restarts. Package peering manages the following
-// marks.
-//
-// A rollback means that the disk has gone back to an earlier state, as when a
-// VM snapshot is restored, so the member has lost data that it acknowledged.
+// Package peering manages the following marks.
 const (
-	// MarkRolledBack stops the member from voting until it has caught up. It's
-	// set after a rollback, and after the member has discarded a corrupt log
-	// and state, which is called healing.
+	// MarkRolledBack stops the member from voting until it has caught up. It's set
+	// after a rollback, and after healing.
 	MarkRolledBack = "rolled-back"
 	// MarkWaitingForAdmin stops the member from connecting to the others. It's
 	// set if the cluster was recovered without this member.

@@ -39,11 +39,10 @@ func (s *Stores) SyncState(ctx context.Context) {
 	s.FSM.Sync()
 }
 
-// CountDeliveries rebuilds FSM.Coverage when necessary. That holds the delivery
-// totals for the Safety Net, the store of recently delivered mail. The totals
-// are only kept in memory, so all deliveries have to be scanned after startup
-// and after installing a snapshot. The scan is throttled to 20% of one CPU so
-// that it doesn't slow down mail.
+// CountDeliveries rebuilds FSM.Coverage, the Safety Net's delivery totals, when
+// necessary. The totals are only kept in memory, so all deliveries have to be
+// scanned after startup and after installing a snapshot. The scan is throttled
+// to 20% of one CPU so that it doesn't slow down mail.
 func (s *Stores) CountDeliveries(ctx context.Context) {
 	for await.Sleep(ctx, time.Second) {
 		if s.FSM.Coverage().Complete() {
@@ -115,8 +114,7 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 			err = s.Log.EraseDeleted()
 		}
 
-		// Compaction erases deleted rows from the state. ExpireHealing deletes
-		// any old stores that were moved aside because they were corrupt.
+		// Compaction erases deleted rows from the state.
 		err = errors.Join(deleteErr, err, s.State.Compact(ctx), id.ExpireHealing(s.config))
 		if err == nil {
 			err = s.recordErasure()

@@ -104,10 +104,10 @@ func (v *verifier) checkIdentity() {
 // checkState checks the state tables. Corruption is reported through v, so an
 // error only means that the state's format is too new.
 //
-// required has a key for each blob (a message's content) that this member
-// should store. The value is true if the member has told the cluster that it
-// has the blob, and false if it may still have to fetch it. applied is the last
-// log entry applied to the state.
+// required has a key for each blob that this member should store. The value is
+// true if the member has told the cluster that it has the blob, and false if it
+// may still have to fetch it. applied is the last log entry applied to the
+// state.
 func (v *verifier) checkState() (required map[mail.ContentID]bool, applied tables.Applied, err error) {
 	required = map[mail.ContentID]bool{}
 	bad := func(err error) { v.reportDamage("state", err) }

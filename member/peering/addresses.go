@@ -193,8 +193,8 @@ func (a *Addresses) recordAdvertised(id mail.MemberID, addr string) {
 
 // isTaken reports whether addr, which this member wants to use, still belongs
 // to another member in the replicated state. That usually means our own
-// configuration is wrong. A member gives up its address when it retires (leaves
-// the cluster) or advertises a different one.
+// configuration is wrong. A member gives up its address when it retires or
+// advertises a different one.
 func (a *Addresses) isTaken(addr string) bool {
 	members := a.state.Settings().Members
 	a.mu.Lock()

@@ -31,14 +31,11 @@ import (
 //   - A member is rolled back if it has lost log entries. Otherwise it's
 //     intact.
 //   - A clone is a second process running on a copy of a member's disk.
-//   - A lease is the leader's permission to accept and deliver mail for a few
-//     seconds. Holding one proves that a member is part of a working majority.
 //   - A denial is one member's statement that another doesn't belong to its
 //     cluster. In a peer, theirDenial is aimed at us and ourDenial at the peer.
 //     The two members are mutually accepted if both are empty.
-//   - A recovery restarts the cluster from one survivor after the majority is
-//     lost, and starts a new generation. A peer says that the cluster was
-//     recovered without us by denying us from a later generation.
+//   - A peer says that the cluster was recovered without us by denying us from
+//     a later generation.
 //   - A rival is a peer that says so, and that also holds a lease in a cluster
 //     with several voters. A lone voter's lease doesn't count, since it's a
 //     majority by itself.
@@ -78,9 +75,8 @@ func (g *Greeter) Restriction() (reason string, waits bool) {
 	return g.condition.reason, g.condition.kind == waiting
 }
 
-// readCondition loads the condition that enterCondition saved as a mark, which
-// is a small file in the data directory. It ignores the mark for unusable,
-// since a member that has that one can't start.
+// readCondition loads the condition that enterCondition saved as a mark. It
+// ignores the mark for unusable, since a member that has that one can't start.
 func readCondition(id *datadir.Identity) condition {
 	if text, ok := id.Mark(datadir.MarkWaitingForAdmin); ok {
 		return condition{kind: waiting, reason: text}
@@ -259,10 +255,10 @@ func (g *Greeter) describeUndelivered() string {
 }
 
 // lastVoters returns all the voters in the latest applied Raft configuration,
-// and the contacts (ID@ADDRESS) of those other than self. b is the cluster-wide
-// part of the replicated state. The result matches b.Voters unless self is
-// running alone after a recovery. In that case lastVoters uses the pre-recovery
-// configuration, because those voters may still have a quorum.
+// and the contacts (ID@ADDRESS) of those other than self. The result matches
+// b.Voters unless self is running alone after a recovery. In that case
+// lastVoters uses the pre-recovery configuration, because those voters may
+// still have a quorum.
 func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID, contacts []string) {
 	config := b.Config
 	r := b.Recovery
@@ -366,11 +362,9 @@ func (g *Greeter) survey(ctx context.Context) {
 	g.updateCondition()
 	g.resumeVotingIfHealed()
 
-	// A member that has healed (discarded a corrupt log and state; see heal.go)
-	// replays the log from the beginning. healing.Index is where the leader's
-	// log ended at the time, or zero if it has never healed. Until it gets
-	// there, its list of voters may be out of date, so their responses mustn't
-	// allow it to vote.
+	// A member that has healed replays the log from the beginning. Until it
+	// reaches healing.Index, its list of voters may be out of date, so their
+	// responses mustn't allow it to vote.
 	if g.condition.kind == rolledBack && applied >= g.healing.Index {
 		g.updateVoteRule(voters, surveyStart, own)
 	}

@@ -324,9 +324,7 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 // evaluatePeer returns our verdict on a peer, given the identity in its
 // certificate and its greeting. We deny it if it's a former member, if its
 // history has diverged from ours, or if it was recovered while our cluster kept
-// running. A recovery restarts the cluster from one survivor and raises its
-// generation, while a lease from the leader proves that we're part of a working
-// majority.
+// running.
 func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict) {
 	hasLease := g.hasLease()
 

@@ -26,10 +26,9 @@ import (
 // caught up (see vote.go).
 //
 // Healing is only safe if the cluster can do without this member. We check that
-// by polling the others for their greetings, which describe their logs. Since
-// the list of voters can't be read from a corrupt state, we start with the
-// cached and configured addresses. A voter is called intact if it isn't rolled
-// back. See DESIGN.md for the proof.
+// by polling the others for their greetings. Since the list of voters can't be
+// read from a corrupt state, we start with the cached and configured addresses.
+// See DESIGN.md for the proof.
 
 // Heal moves the corrupt log and state in fs aside, or returns an error if that
 // isn't currently safe. corruption is the error that revealed the problem. It
@@ -82,10 +81,9 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 			break
 		}
 
-		// We must not lose a committed entry along with our log. The leader has
-		// all of them, and its lease (a short-lived permission to deliver mail)
-		// shows that it has a quorum. If it still has one after we've been
-		// silent for stepDownTime, it doesn't depend on us.
+		// We must not lose a committed entry along with our log. The leader has all
+		// of them, and its lease shows that it has a quorum. If it still has one
+		// after we've been silent for stepDownTime, it doesn't depend on us.
 		hasIndependentLeader := p.highestTerm.IsLeader && p.highestTerm.HasLease && silentFor >= stepDownTime
 
 		// A candidate in a later term must not still be counting a vote that

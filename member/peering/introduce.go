@@ -10,13 +10,12 @@ import (
 	"mailraft/member/proposal"
 )
 
-// Introduce records this member's addresses, hostname and site (its location
-// label) in the replicated state, in case its configuration has changed since
-// it joined. It retries until the change is committed or rejected, or ctx is
-// canceled.
+// Introduce records this member's addresses, hostname and site in the
+// replicated state, in case its configuration has changed since it joined. It
+// retries until the change is committed or rejected, or ctx is canceled.
 //
-// The site affects which member is chosen as a message's shadow (backup)
-// server, but changing it doesn't affect messages that were already accepted.
+// The site affects which member is chosen as a message's shadow server, but
+// changing it doesn't affect messages that were already accepted.
 func (g *Greeter) Introduce(ctx context.Context, p *proposal.Proposer, settings tables.MemberSettings) {
 	const retryInterval = time.Second
 	for !g.updateOwnRow(ctx, p, settings) {

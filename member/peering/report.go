@@ -18,19 +18,6 @@ import (
 // A member that's rejected or isn't voting looks just like one that's down.
 // This file produces the notices in "mailraft status" that give the real reason
 // and what to do about it.
-//
-// The reasons come from the greetings that members exchange before each Raft
-// connection. A member can be:
-//
-//   - rolled back: its disk was restored from an old image, so it won't vote
-//     until it has caught up;
-//   - waiting: the cluster was recovered without it, and an administrator must
-//     intervene;
-//   - rejected: we won't connect to it (ourDenial), or it won't connect to us
-//     (theirDenial).
-//
-// We also report clones, which are additional processes that use a member's
-// identity, typically from a copied disk.
 
 // cloneNoticeTTL is how long a rejected clone is reported. The clone exits
 // right away, so the notice has to outlive it for an administrator to see why.
@@ -68,10 +55,9 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
 
-	// After starting, a member may hold off voting for up to maxStartupWait
-	// while it checks with the others that it wasn't rolled back. Don't report
-	// this until its first survey (a round of greetings with the other members)
-	// has had time to finish.
+	// After starting, a member may hold off voting for up to maxStartupWait while
+	// it checks with the others that it wasn't rolled back. Don't report this
+	// until its first survey has had time to finish.
 	isFirstSurveyOver := time.Since(g.started) > 2*peerTimeout
 	if !g.startupChecked && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,

@@ -14,8 +14,7 @@ import (
 // mailboxes on the same host usually are too. They're then missing recent mail,
 // so the cluster needs to know and fail over to other mailbox servers. The
 // member learns of the revert from a peer's greeting, before it has a leader,
-// so it saves the report until it can be committed. It's saved as a mark, a
-// small file that survives restarts.
+// so it saves the report until it can be committed.
 //
 // A member that discards a corrupt log (see heal.go) also counts as rolled
 // back, but doesn't send this report, since the rest of its host is unaffected.

@@ -14,9 +14,9 @@ import (
 // in a file in its data directory (MarkMissingFrom) until it can be committed.
 
 // savePossibleLoss saves a report that mail accepted after from may have been
-// lost, unless one is already pending (g.missingFrom is nonzero). It must be
-// called before voting for a new leader, so that a crash can't leave the loss
-// unreported. g.mu must be held.
+// lost, unless one is already pending. It must be called before voting for a
+// new leader, so that a crash can't leave the loss unreported. g.mu must be
+// held.
 func (g *Greeter) savePossibleLoss(from mail.Time) {
 	if g.missingFrom != 0 {
 		return

@@ -14,8 +14,7 @@ import (
 )
 
 // This file decides when a member can vote after being rolled back, for example
-// because its disk was restored from an old image. A voter that isn't rolled
-// back is called intact.
+// because its disk was restored from an old image.
 //
 // A rolled-back member has forgotten entries that it acknowledged and votes
 // that it cast. Its vote could elect a leader that's missing committed entries,
@@ -52,8 +51,8 @@ const maxCandidacy = 10 * time.Second
 //
 // Besides the rules for a rolled-back member, it blocks all votes until the
 // other voters have been checked at startup. If the member has healed
-// (g.healing), by discarding a corrupt log and state, it also blocks votes up
-// to the highest term that the other voters knew of at the time.
+// (g.healing), it also blocks votes up to the highest term that the other
+// voters knew of at the time.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -85,9 +84,8 @@ func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 // in which neither side rejected the other. It resumes normal voting if this
 // member has caught up, and updates g.votes, which only matters if it hasn't.
 //
-// It's only called while this member is rolled back, after each survey (one
-// round of greetings with all voters). own is this member's greeting. g.mu must
-// be held.
+// It's only called while this member is rolled back, after each survey. own is
+// this member's greeting. g.mu must be held.
 func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, own greeting) {
 	greetings := []greeting{own}
 	intact := 0

@@ -3,9 +3,8 @@
 // the background.
 //
 // Acting on the level is left to other packages. At the medium level, package
-// resubmit pauses resubmission, the redelivery of mail that a mailbox server
-// has lost. At the high level, the member's queue also stops accepting new
-// mail.
+// resubmit pauses resubmission. At the high level, the member's queue also
+// stops accepting new mail.
 package pressure
 
 import (

@@ -128,8 +128,8 @@ func (r *acceptStats) diagnose(now time.Time) (reason string, defersAll bool) {
 func (q *Queue) DeferralReason() (reason string, defersAll bool) { return q.stats.diagnose(time.Now()) }
 
 // recordOutcome adds a submission's outcome to the statistics. It ignores
-// failures while this member has no lease (is out of contact with a quorum),
-// because the status already reports that.
+// failures while this member has no lease, because the status already reports
+// that.
 func (q *Queue) recordOutcome(err error) {
 	if err == nil || q.Lease.Valid() {
 		q.stats.add(time.Now(), err)

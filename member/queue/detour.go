@@ -42,9 +42,8 @@ const (
 
 // reachMethod is the RPC that asks a member whether it can reach an address.
 // With an empty address, it asks whether the member can take over deliveries at
-// all. RunHandOvers asks that when this member is in a restart loop, meaning that
-// it keeps being killed during deliveries. A member in a restart loop always
-// says no.
+// all. RunHandOvers asks that when this member is in a restart loop. A member
+// in a restart loop always says no.
 var reachMethod = link.Method[string, bool]{Kind: 0x38}
 
 // HandleRequests registers the handler that probes destinations on behalf of
@@ -64,8 +63,7 @@ func (q *Queue) probe(ctx context.Context, addr string) error {
 
 // findHelpers returns the other in-service members that can reach addr or, if
 // addr is empty, that can take over deliveries at all. It only queries this
-// member's shard (the members that store the same mail), since the others don't
-// have the message content.
+// member's shard, since the others don't have the message content.
 func (q *Queue) findHelpers(addr string) []mail.MemberID {
 	peers := map[mail.MemberID]string{}
 	s := q.State.Settings()

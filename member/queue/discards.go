@@ -8,13 +8,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Each message has a primary server, which delivers it, and a shadow server,
-// which takes over if the primary fails. Once the primary is done with a
-// message, it leaves a discard status in the replicated state to tell the
-// shadow server that it no longer has to deliver it. This file implements the
-// shadow server's side, which acknowledges those statuses. That doesn't delete
-// a message: the shadow server keeps it in its Safety Net, in case it has to be
-// delivered again. The terms come from Microsoft Exchange.
+// Once the primary server is done with a message, it leaves a discard status in
+// the replicated state to tell the shadow server that it no longer has to
+// deliver it. This file implements the shadow server's side, which acknowledges
+// those statuses. That doesn't delete a message: the shadow server keeps it in
+// its Safety Net, in case it has to be delivered again.
 
 // runShadowHeartbeat acknowledges discard statuses until the member stops, at
 // the interval set by the shadow-heartbeat-frequency parameter (Exchange's name

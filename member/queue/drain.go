@@ -26,10 +26,8 @@ const (
 // necessary, and runs until the member stops. There are three reasons for a
 // handover:
 //
-//   - An administrator is draining the member, that is, emptying it for
-//     maintenance or removal.
-//   - The member is in a restart loop, because it keeps being killed during
-//     deliveries.
+//   - An administrator is draining the member.
+//   - The member is in a restart loop.
 //   - Only other members can reach a destination, so its mail needs a detour
 //     (see detour.go).
 //
@@ -53,10 +51,10 @@ func (q *Queue) RunHandOvers(lease Lease, d *deliver.Deliverer) {
 		}
 
 		switch self, isCurrent := q.ownRow(lease); {
-		// Without a valid lease (recent contact with a quorum), our state may
-		// be stale and a drain could have started without our knowledge, so
-		// stay paused. If we aren't paused, it's safe to carry on with a stale
-		// row, because no handover is pending and d checks the lease itself.
+		// Without a valid lease, our state may be stale and a drain could have
+		// started without our knowledge, so stay paused. If we aren't paused, it's
+		// safe to carry on with a stale row, because no handover is pending and d
+		// checks the lease itself.
 		case !isCurrent && paused:
 			if !await.Sleep(q.ctx, checkInterval) {
 				return

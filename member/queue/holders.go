@@ -12,15 +12,15 @@ import (
 // message is proposed. Content bypasses the Raft log, so it needs its own
 // replication rules.
 //
-// A holder is a member that has the content on disk, including this member. A
-// shard is a group of members that store the same mail. There are two rules:
+// A holder is a member that has the content on disk, including this member.
+// There are two rules:
 //   - The holders must include as many Raft voters as make a majority of this
 //     member's shard, and at least two unless the cluster has only one voter.
 //     If too few of the shard's members are available, a member from outside it
 //     can serve as a stand-in.
-//   - One holder must be eligible to be the shadow server, which takes over
-//     delivery if this member fails. That means another running member, at a
-//     site that the shadow-message-preference parameter allows.
+//   - One holder must be eligible to be the shadow server. That means another
+//     running member, at a site that the shadow-message-preference parameter
+//     allows.
 //
 // If shadow redundancy is enabled, we try to follow these rules. If
 // RejectMessageOnShadowFailure is also set, Params.RequiresShadow is true, and
@@ -44,9 +44,8 @@ type Settings interface {
 func NewHolders(self mail.MemberID, s Settings) *Holders { return &Holders{self: self, state: s} }
 
 // Peers returns the other members that content can be replicated to, omitting
-// retired (former) ones. It returns nil until this member has applied its own
-// join, because until then its state may list members that have since been
-// removed.
+// retired ones. It returns nil until this member has applied its own join,
+// because until then its state may list members that have since been removed.
 func (h *Holders) Peers() []replica.Peer {
 	s := h.state.Settings()
 	self := s.Member(h.self)
@@ -63,8 +62,7 @@ func (h *Holders) Peers() []replica.Peer {
 }
 
 // rankOf returns m's place in the order of preference for storing content: our
-// own shard first, then other shards, and finally witnesses, which vote but
-// don't belong to any shard.
+// own shard first, then other shards, and finally witnesses.
 func rankOf(m *tables.Member, ownShard tables.Shard) replica.Rank {
 	switch {
 	case m.Witness:
@@ -127,8 +125,8 @@ func (h *Holders) NeedsNoStandIn(holders []mail.MemberID) bool {
 }
 
 // Preferred reports whether holders is ideal: no stand-in is needed, and the
-// shadow server can be at another site (such as another data center) if the
-// shard has a member there. Uploads only wait briefly for this.
+// shadow server can be at another site if the shard has a member there. Uploads
+// only wait briefly for this.
 func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.ShadowRedundancyEnabled {

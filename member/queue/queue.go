@@ -67,8 +67,7 @@ type Config struct {
 
 	// Probe returns nil if this member can connect to addr for delivery.
 	Probe func(ctx context.Context, addr string) error
-	// InRestartLoop reports whether this member is in a restart loop, meaning
-	// that it keeps being killed during deliveries.
+	// InRestartLoop reports whether this member is in a restart loop.
 	InRestartLoop func() bool
 
 	// CatchUp blocks until this member has applied every entry committed before
@@ -104,8 +103,6 @@ type Queue struct {
 	arrivingMu    sync.Mutex
 	arrivingBytes map[mail.Client]int64 // bytes in each client's unfinished uploads; guarded by arrivingMu
 
-	// A detour hands mail over to other members because only they can reach its
-	// destination.
 	detours      chan command.HandOver // from WatchDestinations to RunHandOvers, which performs all handovers
 	detourCauses sync.Map              // mail.QueueKey to the error that keeps us from reaching it; see DetourCause
 }
@@ -128,8 +125,6 @@ func New(ctx context.Context, c Config) *Queue {
 func (q *Queue) Start() {
 	q.Go(q.rerouteDue)
 	q.Go(q.rerouteAfterDirectoryChanges)
-	// As a shadow server, periodically acknowledge the messages that their
-	// primary has finished, which we no longer have to take over.
 	q.Go(q.runShadowHeartbeat)
 	q.Go(q.triggerDelayWarnings)
 }
@@ -175,9 +170,9 @@ func (q *Queue) Ready() error {
 // up with the leader.
 const verifyTimeout = 5 * time.Second
 
-// Verify checks rcpt against the directory (the replicated list of domains,
-// mailboxes and routes), and returns nil or the SMTP reply that rejects or
-// defers it. If relay is true, the client may also send to other domains.
+// Verify checks rcpt against the directory, and returns nil or the SMTP reply
+// that rejects or defers it. If relay is true, the client may also send to
+// other domains.
 func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error {
 	return q.RecheckIfRejected(ctx, func() error {
 		v := q.State.View()

@@ -149,8 +149,8 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 }
 
 // findRecentRecipients returns up to n recipients of a database's latest
-// deliveries. It reads them from the Safety Net, which retains delivered mail
-// for a few days. It skips the recipient whose key is except.
+// deliveries. It reads them from the Safety Net. It skips the recipient whose
+// key is except.
 func findRecentRecipients(v *tables.View, database, except string, n int) (list []mail.Address) {
 	end := mail.Time(math.MaxInt64)
 	for range 20 { // bounds the cost of a fruitless search

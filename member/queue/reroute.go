@@ -71,8 +71,7 @@ func (q *Queue) rerouteAfterDirectoryChanges() {
 	for await.Sleep(q.ctx, delay) {
 		changes := q.State.DirectoryChanges()
 		start := time.Now()
-		// Without a lease, which proves recent contact with a quorum, our state
-		// may be stale.
+		// Without a lease, our state may be stale.
 		if changes == scannedAt || !q.Lease.Valid() {
 			continue
 		}

@@ -18,10 +18,8 @@ import (
 // implements deliver.Queue by turning rows of the replicated state into jobs,
 // each of which is one message for one destination.
 //
-// A destination is a queue together with the server that currently receives its
-// mail: either a mailbox database's active copy or a next hop. DSNs have their
-// own queue, and so does resubmitted mail, which is delivered mail being sent
-// again from the Safety Net, for example after a failover.
+// A destination's server is either a mailbox database's active copy or a next
+// hop. DSNs have their own queue, and so does resubmitted mail.
 //
 // The cost of a query (a call to Due) must not grow with the amount of mail
 // that can't be delivered yet. A destination therefore sleeps while there is
@@ -172,8 +170,7 @@ func (s *Schedule) wakeDestinations(now mail.Time) {
 // deliver.Parked, meaning that it can't take any jobs until the deliverer sets
 // Limits.Recheck.
 //
-// It skips a database during a switchover (a planned move to another copy),
-// whose deadline is d.SwitchoverDeadline. Mail delivered then would miss the
+// It skips a database during a switchover. Mail delivered then would miss the
 // final replication run, and the new copy would end up receiving it twice: once
 // from the Safety Net and once from the old copy.
 func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {

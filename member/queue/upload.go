@@ -41,10 +41,9 @@ const withdrawTimeout = 2*acceptWindow + time.Minute
 
 // Begin starts receiving a message from client. It implements smtpd.Queue.
 //
-// It returns a temporary SMTP reply if back pressure is high (disk space or
-// memory is low, or the queue is too long), if the client has exceeded its
-// share of the disk, or if the other members are out of space. DSNs bypass
-// these checks by using [Queue.Upload].
+// It returns a temporary SMTP reply if back pressure is high, if the client has
+// exceeded its share of the disk, or if the other members are out of space.
+// DSNs bypass these checks by using [Queue.Upload].
 func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, error) {
 	if err := q.checkPressure(); err != nil {
 		return nil, err
@@ -107,10 +106,9 @@ type upload struct {
 	content *replica.Upload
 	size    int64 // bytes of content written so far
 
-	// Until it's committed or aborted, the upload counts toward client's share
-	// of the disk. Charge adds to that share, and setArrivingBytes(0) releases
-	// it (see space.go). DSNs and salvaged mail are counted under the zero
-	// client, which has no limit.
+	// Until it's committed or aborted, the upload counts toward client's share of
+	// the disk. DSNs and salvaged mail are counted under the zero client, which
+	// has no limit.
 	client mail.Client
 	// received is the number of bytes passed to Charge. It can exceed size,
 	// because the SMTP server also charges for the copy that it spools for mail
@@ -141,9 +139,9 @@ func (u *upload) Abort() {
 }
 
 // storeContent finishes the upload and waits until enough members have the
-// content on disk. It returns the content's description and those members,
-// which are called its holders. They may delete the content after acceptWindow
-// if no message refers to it.
+// content on disk. It returns the content's description and those members, its
+// holders. They may delete the content after acceptWindow if no message refers
+// to it.
 func (u *upload) storeContent(ctx context.Context) (mail.Content, []mail.MemberID, error) {
 	_, now := u.q.State.Applied()
 	c, holders, err := u.content.Close(ctx, now.Add(acceptWindow))
@@ -158,8 +156,7 @@ func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err
 }
 
 // commit implements Commit and Salvage. It fills in accept's content, its
-// holders and its primary server (this member, which will deliver it), and then
-// proposes it.
+// holders and its primary server (this member), and then proposes it.
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
 	defer u.setArrivingBytes(0)
 	done := u.q.stats.beginCommitWait(time.Now())
@@ -208,8 +205,7 @@ func (q *Queue) uploadError(err error) error {
 	// the client should try another server.
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
-	// Enough members have the content, but none of them can be the shadow
-	// server, which takes over delivery if this member fails.
+	// Enough members have the content, but none of them can be the shadow server.
 	case errors.As(err, &noMajority) && hasEnoughHolders(q.State.Settings(), q.Self, noMajority.Holders):
 		return reply.NoShadow.Reply() // the state machine would reject it for the same reason
 	case errors.Is(err, replica.ErrNoMajority):

@@ -38,8 +38,8 @@ var ErrNotConfirmed = errors.New("no changes made")
 
 // Recover makes the member configured in c the cluster's only member, after a
 // majority of the voters have been permanently lost. This increments the
-// cluster's generation, a count of its recoveries, and the other members have
-// to rejoin. The member must be stopped.
+// cluster's generation, and the other members have to rejoin. The member must
+// be stopped.
 //
 // Recover returns a report of what may be lost, even if the error wraps
 // [ErrNotConfirmed]. A fatal storage error terminates the process.
@@ -124,8 +124,7 @@ type recoveryPlan struct {
 
 // planRecovery applies the entire log in memory and builds the report, without
 // writing anything. Entries that aren't known to be committed are applied too,
-// since the lost members may have committed them. fillReport (report.go)
-// completes the report, using checkRecoverable and lostMembers.
+// since the lost members may have committed them.
 func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v := dir.FSM.View()
 	applied := v.Applied()
@@ -136,10 +135,10 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	}
 	last = max(last, applied.Index)
 
-	// A member that discarded its corrupt log and state (healing) is missing
-	// entries until it catches up to healing.Index. Recovering from that old
-	// state would delete the content of all newer messages. LastHealing only
-	// fails on a corrupt record, which opening the directory has ruled out.
+	// A member that has healed is missing entries until it catches up to
+	// healing.Index. Recovering from that old state would delete the content of
+	// all newer messages. LastHealing only fails on a corrupt record, which
+	// opening the directory has ruled out.
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
 		return nil, fmt.Errorf("this member has not caught up since its state was corrupted: recover on another member, "+
 			"or create a new cluster and run: %s",
@@ -185,11 +184,9 @@ func termOf(log *raftlog.Store, index uint64, applied tables.Applied) (uint64, e
 // makes no sense without the second. Their Index and Term are left for
 // Log.Extend to set.
 func (p *recoveryPlan) newEntries(req RecoverRequest) ([]*raft.Log, error) {
-	// CertainIndex is the last entry known to be committed, and LastIndex is
-	// the end of the log before the recovery. Config is the old Raft
-	// configuration, which this member later uses to find the old voters in
-	// case they still have a quorum. Nonce distinguishes our new term from a
-	// term with the same number in the abandoned cluster.
+	// Config is the old Raft configuration, which this member later uses to find
+	// the old voters in case they still have a quorum. Nonce distinguishes our new
+	// term from a term with the same number in the abandoned cluster.
 	cmd := command.Recover{
 		Generation:   p.report.Generation + 1,
 		Survivor:     p.self.ID,

@@ -47,10 +47,8 @@ type Recovery struct {
 	UnstoredBytes  int64          `json:"unstored_bytes"`
 
 	// Elsewhere counts the messages that this member was never meant to store,
-	// either because they belong to another shard (a group of members that
-	// store the same mail) or because it's a witness, which doesn't belong to
-	// any shard. They aren't marked as lost, and will wait for their shard's
-	// members to rejoin.
+	// either because they belong to another shard or because it's a witness. They
+	// aren't marked as lost, and will wait for their shard's members to rejoin.
 	Elsewhere int `json:"elsewhere"`
 
 	appliedTerm uint64

@@ -152,10 +152,9 @@ func (rs *restorer) restoreStores(in io.Reader, req RestoreRequest, r *Restorati
 	if err := rs.checkRestored(b.Header); err != nil {
 		return nil, err
 	}
-	// The old cluster may have split its mail among several groups of members
-	// (shards). The new one starts with a single member, which has to store it
-	// all. If the backup omits the Safety Net (delivered mail), this also drops
-	// the records of that mail.
+	// The old cluster may have split its mail among several shards. The new one
+	// starts with a single member, which has to store it all. If the backup omits
+	// the Safety Net, this also drops the records of that mail.
 	rs.FSM.MergeShards(b.Header.WithoutSafetyNet)
 	return rs.foundCluster(req, r)
 }

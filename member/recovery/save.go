@@ -42,9 +42,8 @@ type Saver struct {
 // backup still succeeds, and records the content as expired if its messages
 // have expired since the snapshot, or as absent if they still need it.
 //
-// If the mail is split among several shards (groups of members), the backup
-// excludes the content of the Safety Net, the store of mail that has already
-// been delivered. That's because a restore starts with a single member, whose
+// If the mail is split among several shards, the backup excludes the content of
+// the Safety Net. That's because a restore starts with a single member, whose
 // disk wouldn't have space for every shard's mail. The snapshot still has those
 // messages' rows, which a restore drops.
 func (s *Saver) Save(ctx context.Context, out io.Writer) error {

@@ -60,9 +60,8 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 }
 
 // SplitDetours returns the destinations whose mail this member delivers
-// directly. It leaves out those with a detour, meaning that this member can't
-// reach them and hands their mail to members that can. That mail is still
-// flowing, so they shouldn't be shown as down.
+// directly. It leaves out those with a detour. That mail is still flowing, so
+// they shouldn't be shown as down.
 //
 // It also returns status notices for each detour, for this member being in a
 // restart loop, and for stalled deliveries to a database, which would otherwise

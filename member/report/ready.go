@@ -21,15 +21,12 @@ import (
 // mail. They're served at /readyz for load balancers and operators. Each failed
 // check includes a reason and a suggested command to run.
 //
-// A witness is a member that votes, and stores content when too few others can,
-// but never accepts mail. It's therefore exempt from the checks for back
-// pressure (a nearly full disk, memory or queue), for a shadow server, and for
-// holders (other members to store its messages).
+// A witness never accepts mail, so it's exempt from the checks for back
+// pressure, for a shadow server, and for holders.
 func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
 	v := q.State.View()
 	defer v.Close()
-	// b is the cluster-wide state. b.Opened is set once the cluster has reached
-	// min-voters.
+	// b.Opened is set once the cluster has reached min-voters.
 	b, _ := v.Boundary()
 	self, _ := v.Member(q.Self)
 	free := q.Content.Stats().Free
@@ -91,9 +88,8 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 
 const listMembersCommand = "mailraft boundary members"
 
-// checkQuorum checks that this member has a valid lease, which proves recent
-// contact with a quorum. The result includes the most likely reason for a
-// failure.
+// checkQuorum checks that this member has a valid lease. The result includes
+// the most likely reason for a failure.
 func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	c := api.Check{
 		Name:    api.CheckQuorum,
@@ -101,10 +97,9 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 		Reason:  "no lease: this member cannot reach a quorum or has fallen behind",
 		Command: listMembersCommand,
 	}
-	// The greeter, which compares this member's history with its peers', may
-	// have a more specific reason. The cluster could have been recovered
-	// without this member, which takes an operator to resolve, or the member's
-	// disk could have been restored from an old image.
+	// The greeter may have a more specific reason. The cluster could have been
+	// recovered without this member, which takes an operator to resolve, or the
+	// member's disk could have been restored from an old image.
 	if why, needsOperator := greeter.Restriction(); needsOperator {
 		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
 	} else if why != "" {
@@ -114,8 +109,8 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 }
 
 // canBeShadowed reports whether some member can be the shadow server for
-// primary's messages, which takes them over if primary fails. It also returns
-// true if the parameters don't require a shadow server.
+// primary's messages. It also returns true if the parameters don't require a
+// shadow server.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 	return !s.Params.RequiresShadow() ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })

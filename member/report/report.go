@@ -34,9 +34,8 @@ func Certificates(c *ingress.Certificates) (list []api.Certificate) {
 	return list
 }
 
-// Pressure converts back pressure readings (how short the member is of disk,
-// memory and queue space) to their admin API form. A negative reading means
-// that the value is unknown.
+// Pressure converts back pressure readings to their admin API form. A negative
+// reading means that the value is unknown.
 func Pressure(p resubmit.Pressure) api.Pressure {
 	v := api.Pressure{Level: p.Level.String()}
 	for _, r := range p.Resources {

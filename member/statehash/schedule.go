@@ -18,10 +18,9 @@ import (
 // applies an entry differently, can make the members' states diverge without
 // any error.
 //
-// Whenever a member needs a fresh hash, it proposes a mark, a log entry that
-// makes every member hash its state. Members include their latest hashes in
-// their status reports, and package admin/status compares them. No member has
-// to wait for another, however large the state is.
+// Whenever a member needs a fresh hash, it proposes a mark. Members include
+// their latest hashes in their status reports, and package admin/status
+// compares them. No member has to wait for another, however large the state is.
 
 const (
 	compareInterval = 24 * time.Hour

@@ -16,13 +16,12 @@ import (
 // Each member builds its tracking records from the replicated state. A member
 // that is new, or has been down for a long time, never sees the messages that
 // expired from the state in its absence, which leaves a gap in its records.
-// Tracker.Follow detects the gap and saves it in the tracker's position (its
-// checkpoint). This file backfills the gap from the other members of the shard,
-// which record the same mail.
+// Tracker.Follow detects the gap and saves it in the tracker's position. This
+// file backfills the gap from the other members of the shard, which record the
+// same mail.
 
-// copyRequest requests another member's records for a gap, newest first. A gap
-// runs from the time Since up to the message ID BeforeID. IDs are ordered by
-// time, and BeforeID is zero if there is no gap.
+// copyRequest requests another member's records for a gap, newest first.
+// BeforeID is zero if there is no gap.
 type copyRequest struct {
 	Gap gap `cbor:"1,keyasint"`
 }

@@ -19,7 +19,7 @@ import (
 // next page.
 //
 // Message IDs sort by time, so they serve as cursors. mail.NewID(t, 0, 0) is
-// the lowest possible ID at time t, and is the zero ID if t is zero.
+// the zero ID if t is zero.
 //
 // A search reads several sources, each from newest to oldest. If one stops
 // early, the page ends at that point (completeFrom), and older matches from the
@@ -231,10 +231,9 @@ func (s *searcher) finishPage() (p Page) {
 }
 
 // repeatsOriginal reports whether m is a resubmission whose original message
-// also matches the search. A resubmission delivers a message again under a new
-// ID, and has Request and Origin set. Users think of the two as one message, so
-// we list only the original, unless the search is for a specific ID or for the
-// raw records.
+// also matches the search. Users think of the two as one message, so we list
+// only the original, unless the search is for a specific ID or for the raw
+// records.
 func (s *searcher) repeatsOriginal(m *tables.Message) bool {
 	if m.Request == 0 || s.query.Records || !s.onlyID.IsZero() {
 		return false

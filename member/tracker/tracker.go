@@ -5,8 +5,8 @@
 //
 // A [Tracker] builds its records by polling the replicated state, so accepting
 // and delivering mail never wait for it. Delivered messages stay in the state
-// for the Safety Net hold time (two days by default) in case they must be
-// delivered again, which is normally ample time to record their outcomes.
+// for the Safety Net hold time, which is normally ample time to record their
+// outcomes.
 //
 // The Tracker saves how far it has read (its position) along with the records.
 // A member that is new or was down for too long has a gap, a period with
@@ -14,11 +14,11 @@
 // acceptance time, so an ID also serves as a point in time, and mail.NewID(t,
 // 0, 0) is the lowest ID at time t.
 //
-// Each member records only the messages of its own shard, the group of members
-// that store the same mail. Witnesses, which don't belong to a shard, record
-// nothing. Rejected mail never enters the replicated state, so it's only
-// recorded by the member that rejected it. Tracking is best effort: a store
-// failure loses records, but never stops the process.
+// Each member records only the messages of its own shard. Witnesses, which
+// don't belong to a shard, record nothing. Rejected mail never enters the
+// replicated state, so it's only recorded by the member that rejected it.
+// Tracking is best effort: a store failure loses records, but never stops the
+// process.
 //
 // Start with [Tracker.Follow] for recording, and [Tracker.SearchAll] for
 // queries. DESIGN.md covers recovery and disk usage.
@@ -188,8 +188,7 @@ func (t *Tracker) Close() error {
 }
 
 // flush writes pending records to disk. Of the rejection records in memory, it
-// writes only the modified ones unless all is set. Callers pass the constant
-// dirtyRecords (false) or allRecords (true).
+// writes only the modified ones unless all is set.
 func (t *Tracker) flush(all bool) error {
 	return errors.Join(t.writeRejections(all), t.Store.Flush())
 }

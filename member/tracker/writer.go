@@ -14,17 +14,15 @@ import (
 // state, on behalf of Tracker.Follow. Its add methods find messages that are
 // new or have new outcomes, and it writes their records in batches.
 //
-// Each batch is stored with a position, the checkpoint to resume from after a
-// crash. Messages up to the position's LastMessage have been recorded, as have
-// outcomes up to the time RecordedUntil. Follow only advances RecordedUntil for
-// the final write.
+// Each batch is stored with a position. Messages up to the position's
+// LastMessage have been recorded, as have outcomes up to the time
+// RecordedUntil. Follow only advances RecordedUntil for the final write.
 //
-// Delivered mail stays in the state, in the Safety Net, for a hold time so that
-// it can be resubmitted (delivered again). Follow finds most outcomes through
-// the state's index of recently finished messages. However, a message drops out
-// of that index once it's pinned, meaning that it's kept beyond the hold time
-// because a resubmit request needs it. While any mail is kept that long, Follow
-// also calls addDelivered and addAged.
+// Follow finds most outcomes through the state's index of recently finished
+// messages. However, a message drops out of that index once it's pinned,
+// meaning that it's kept beyond the hold time because a resubmit request needs
+// it. While any mail is kept that long, Follow also calls addDelivered and
+// addAged.
 type writer struct {
 	tracker    *Tracker
 	view       *tables.View
@@ -181,9 +179,8 @@ func (w *writer) write(pos position) {
 	t := w.tracker
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// Gap is the period for which we're missing records. The backfill from
-	// other members may have filled it since pos was read, so keep the current
-	// value rather than reopening it.
+	// The backfill from other members may have filled the gap since pos was read,
+	// so keep the current value rather than reopening it.
 	pos.Gap = t.pos.Gap
 	// If only the time has changed, usually just update the position in memory,
 	// so that an idle member has nothing to flush. t.storedUntil is the
