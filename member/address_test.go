@@ -12,7 +12,7 @@ import (
 )
 
 func TestTwoMembersSwapTheirAddresses(t *testing.T) {
-	h := newTestBoundary(t, 2) // so no third member can tell them where the other one is
+	h := newTestBoundary(t, 2) // so there's no third member to tell them each other's address
 	h.stop(0)
 	h.stop(1)
 	h.configs[0].Cluster, h.configs[1].Cluster = h.configs[1].Cluster, h.configs[0].Cluster

@@ -28,7 +28,7 @@ func oneWithMail(t *testing.T, delivered, queued int) (h *testBoundary, s *ledge
 		Targets: []string{h.members[0].smtpPorts.Addrs()[0]}, Recipient: func(int) string { return "u@example.test" },
 		Size: func(n int) int { return 100 + n*90_001%900_000 }}
 	run := func(count int) {
-		if s.Count = count; count > 0 { // a sender with count 0 would never end
+		if s.Count = count; count > 0 { // a count of 0 would send forever
 			s.Run(h.ctx)
 		}
 	}
@@ -103,7 +103,7 @@ func TestBackup(t *testing.T) {
 	}
 	v.Close()
 	if !b.Restored.Suspended() || b.Restored.PreviousID != r.Backup.Boundary || stops != 1 {
-		t.Errorf("boundary %+v, %d suspensions", b.Restored, stops)
+		t.Errorf("got cluster %+v with %d suspensions, want it restored and suspended once", b.Restored, stops)
 	}
 	if a, err := s.Ledger.Audit(h.mail()); err != nil || a.Delivered != 12 {
 		t.Errorf("before the queues are resumed: %+v, %v", a, err)
@@ -114,7 +114,7 @@ func TestBackup(t *testing.T) {
 	h.audit(s.Ledger)
 	h.awaitFinished()
 	// The Safety Net also works for messages delivered before the backup.
-	boxes, err := filepath.Glob(filepath.Join(h.mail(), "*")) // not the directory of the copy, because nothing is delivered without it
+	boxes, err := filepath.Glob(filepath.Join(h.mail(), "*")) // keep the copy's directory itself, or nothing would be delivered
 	if err != nil || len(boxes) == 0 {
 		t.Fatal(boxes, err)
 	}

@@ -62,7 +62,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 
 	first := serial()
 	if err := use(); err != nil || serial() != first {
-		t.Errorf("with a new certificate: renewed %t, %v", serial() != first, err)
+		t.Errorf("with a new certificate: renewed %t, error %v; want no renewal", serial() != first, err)
 	}
 	for range 3 {
 		old := h.ageClientCert(dir, "monitor", serial())
@@ -80,7 +80,8 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 		}
 	}
 
-	// If other users can read the files, new files would lock them out.
+	// If other users can read the files, replacing them would lock those users
+	// out.
 	old := h.ageClientCert(dir, "monitor", serial())
 	key, cert := filepath.Join(dir, enroll.FileKey), filepath.Join(dir, enroll.FileCert)
 	chmod := func(mode os.FileMode) {
@@ -94,8 +95,8 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 	}
 	chmod(0o600)
 
-	// The old certificate can be renewed again, in case the answer was lost, but not at
-	// once, because each renewal adds an entry to the log.
+	// The old certificate can be renewed again in case the response was lost, but
+	// not immediately, because each renewal adds a log entry.
 	text, err := os.ReadFile(cert)
 	if err != nil {
 		t.Fatal(err)
@@ -150,13 +151,13 @@ func TestRemovedClientIsDisconnected(t *testing.T) {
 	}
 
 	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "monitor"})
-	conn.SetReadDeadline(time.Now().Add(time.Minute)) // sooner than an idle connection is closed
+	conn.SetReadDeadline(time.Now().Add(time.Minute)) // shorter than the idle timeout
 	if _, err := r.ReadByte(); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the connection is still open: %v", err)
 	}
 	c := api.NewRemoteClient([]string{addr}, dial)
 	defer c.Close()
-	large := make([]byte, 8<<20) // more than the connection takes before it is closed
+	large := make([]byte, 8<<20) // too large to be sent before the connection is closed
 	if err := c.Post(h.ctx, "/v1/directory", nil, large, nil); err == nil || !strings.Contains(err.Error(), "rejected this certificate") {
 		t.Errorf("a large request after the removal: %v", err)
 	}

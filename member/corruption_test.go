@@ -89,7 +89,7 @@ func (h *testBoundary) verify(i int) (found int, text string) {
 // A member detects flipped bits and a truncated file among its segments, and
 // replaces the corrupt content with copies from other members.
 func TestCorruptContentIsRepaired(t *testing.T) {
-	h := newTestBoundary(t, 3, func(c *config.Config) { c.Content.ScrubRate = "0" }) // a scrub would begin a new segment
+	h := newTestBoundary(t, 3, func(c *config.Config) { c.Content.ScrubRate = "0" }) // a scrub would start a new segment
 	h.send(40)
 	h.stop(1)
 	h.configs[1].Content = config.Content{ScrubRate: "1GiB", ScrubEvery: "100ms"}
@@ -123,7 +123,7 @@ func TestCorruptContentIsRepaired(t *testing.T) {
 	h.wantIntactContent(1, 40)
 	h.send(10)
 	h.sameState()
-	h.awaitAllContent(1, 50) // waits, because only a majority has the content when a message is accepted
+	h.awaitAllContent(1, 50) // wait, because only a majority has the content when a message is accepted
 	h.stop(1)
 	if _, text := h.verify(1); strings.Contains(text, missing) {
 		t.Errorf("content is still missing:\n%s", text)
@@ -198,14 +198,14 @@ func TestCorruptLogAndStatePreventStartup(t *testing.T) {
 			}
 			for _, word := range []string{"boundary token --replace m1", "boundary join", dir} {
 				if !strings.Contains(err.Error(), word) {
-					t.Errorf("%q is not in: %v", word, err)
+					t.Errorf("%q missing from error: %v", word, err)
 				}
 			}
 			if !errors.Is(err, c.want) {
 				t.Errorf("got %v, want %v", err, c.want)
 			}
 			if found, text := h.verify(0); found == 0 || !strings.Contains(text, "DAMAGED "+c.what) {
-				t.Errorf("verify found %d:\n%s", found, text)
+				t.Errorf("verify found %d problems, want it to report the damage:\n%s", found, text)
 			}
 			if err := errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(whole))); err != nil {
 				t.Fatal(err)
@@ -246,20 +246,21 @@ func TestCorruptRowsAreNotOverlooked(t *testing.T) {
 		flip(t, table, at)
 		if dir, err := recovery.OpenSalvage(h.configs[0].Dir, hclog.NewNullLogger()); err == nil {
 			if n := len(dir.All()); n < messages && dir.Damage() == nil {
-				t.Errorf("byte %d: salvage lists %d of %d messages, and reports no damage", at, n, messages)
+				t.Errorf("byte %d: salvage listed %d of %d messages without reporting damage", at, n, messages)
 			} else if n < messages {
 				incomplete++
 			}
 			dir.Close()
 		}
-		// Each lookup in a damaged block is slow, so the check must not make one for each message.
+		// Lookups in a corrupt block are slow, so the check must not do one per
+		// message.
 		if _, text := h.verify(0); strings.Count(text, "read state tables") > 10 {
-			t.Errorf("byte %d: the check has read a damaged block again and again:\n%.1000s", at, text)
+			t.Errorf("byte %d: verify read a corrupt block repeatedly:\n%.1000s", at, text)
 		}
 		flip(t, table, at)
 	}
 	if incomplete == 0 {
-		t.Error("no damage has hidden a message")
+		t.Error("none of the corruptions hid a message")
 	}
 }
 
@@ -277,7 +278,7 @@ func TestLostSegmentIsFetched(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			h.offline(1, func(*datadir.Offline) error { return nil }) // the first process after the loss may end before it fetches anything
+			h.offline(1, func(*datadir.Offline) error { return nil }) // the first process after the loss may exit before fetching anything
 			h.start(1)
 			h.ready()
 			h.awaitAllContent(1, 20)
@@ -316,7 +317,7 @@ func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	if list := old.All(); len(list) != 1 || list[0].MissingContent {
-		t.Errorf("salvage finds %+v", list)
+		t.Errorf("salvage found %+v, want one message with its content", list)
 	}
 	old.Close()
 
@@ -338,20 +339,20 @@ func TestMemberHealsWhenItsPartnerReturns(t *testing.T) {
 	h.start(0)
 	h.until("the content is checked", func() bool { return h.members[0].repair.ScrubProgress().Finished != 0 })
 	if !h.members[0].repair.HasKnownCorruption {
-		t.Fatal("the scrub does not know of the damage")
+		t.Fatal("HasKnownCorruption = false, want true")
 	}
 
 	h.start(1)
 	select {
 	case <-h.members[0].Restart():
 	case <-h.ctx.Done():
-		t.Fatal("the member does not restart")
+		t.Fatal("member didn't restart")
 	}
 	h.stop(0)
 	h.start(0)
 
 	if damage := h.members[0].id.KnownDamage(); damage != nil {
-		t.Errorf("the member has not healed: %v", damage)
+		t.Errorf("member didn't heal: %v", damage)
 	}
 	h.ready()
 	h.sameState()
@@ -367,10 +368,10 @@ func TestMemberWithKnownCorruptionSkipsBackgroundReads(t *testing.T) {
 	h.start(0)
 
 	h.ready()
-	time.Sleep(2 * time.Second) // the count would begin after a second
+	time.Sleep(2 * time.Second) // counting would start after a second
 
 	if h.members[0].fsm.Coverage().Complete() {
-		t.Error("the deliveries were counted")
+		t.Error("deliveries were counted despite the corruption")
 	}
 	if h.members[0].localReport().HasAllMail() {
 		t.Error("the member claims to have all mail")

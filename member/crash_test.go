@@ -24,7 +24,7 @@ func TestMessageThatCrashesAgainIsSetAside(t *testing.T) {
 	second := h.submit(0, []byte("Subject: test\r\n\r\nwas in flight, too\r\n")).ID
 	h.stop(0)
 
-	dir := h.configs[0].Dir // leave the files of a crash
+	dir := h.configs[0].Dir // leave the files as a crash would
 	records := append(append(first[:], 2), append(second[:], 1)...)
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, "crash"), []byte("panic: test"), 0o600), os.WriteFile(filepath.Join(dir, "in-flight"), records, 0o600)); err != nil {
 		t.Fatal(err)

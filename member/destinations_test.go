@@ -42,7 +42,7 @@ func TestARejectedMessageIsCountedOnce(t *testing.T) {
 	m := h.members[0]
 	var before uint64
 	h.until("a recipient in an unknown domain is rejected", func() bool {
-		before = m.countMail().Rejected // an earlier attempt may have been refused temporarily
+		before = m.countMail().Rejected // an earlier attempt may have been deferred
 		err := smtp.SendMail(m.smtpPorts.Addrs()[0], nil, "s@example.org", []string{"eve@unknown.test"}, nil)
 		reply := (*textproto.Error)(nil)
 		return errors.As(err, &reply) && reply.Code == 550

@@ -28,7 +28,7 @@ func (h *testBoundary) awaitDelivery(m *tables.Message) *tables.Message {
 		return ok && !m.Active()
 	})
 	if state := m.Recipients[0].State; state != tables.Delivered {
-		h.t.Fatalf("the recipient has the state %v", state)
+		h.t.Fatalf("recipient state = %v, want Delivered", state)
 	}
 	return m
 }
@@ -40,7 +40,7 @@ func hasNotice(m *Member, text string) bool {
 func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	h := newTestBoundary(t, 2, func(c *config.Config) {
 		if c.Name == "m2" {
-			c.Deliver.SourceAddresses = []string{"192.0.2.99"} // not on this host, so m2 connects to no server
+			c.Deliver.SourceAddresses = []string{"192.0.2.99"} // not on this host, so m2 can't connect
 		}
 	})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -58,23 +58,23 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	body := []byte("Subject: test\r\n\r\nbody\r\n")
 
 	if m := h.awaitDelivery(h.submit(1, body, "u@two.test")); m.Primary != first.id.ID {
-		t.Error("m1 has not delivered the mail for DB2")
+		t.Error("mail for DB2 wasn't delivered by m1")
 	}
 	if first.fsm.Settings().Member(first.id.ID).HandOverNumber == 0 {
-		t.Error("m1 has delivered although a HandOver of an earlier process could still be committed")
+		t.Error("m1 delivered while an earlier process's HandOver could still be committed")
 	}
 	h.until("m2 names the destination", func() bool { return hasNotice(second, "cannot connect to DB2") })
 	if slices.ContainsFunc(second.localReport().Out, func(f api.Outflow) bool { return f.Queue == "db/DB2" }) {
-		t.Error("m2 reports DB2 as down, although its mail flows")
+		t.Error("m2 reports DB2 as down, although its mail is being delivered")
 	}
 	if second.queue.HasDetour("lmtp://127.0.0.1:1") {
-		t.Error("mail moves although no member reaches its destination")
+		t.Error("got a detour for a destination that no member can reach")
 	}
 	if second.queue.HasDetour("maildir:" + h.mail()) {
-		t.Error("mail moves although its member reaches the destination")
+		t.Error("got a detour for a destination that the member can reach itself")
 	}
 
-	// m2 finds that it was killed three times during the same delivery.
+	// Make it look as if m2 was killed three times during the same delivery.
 	h.stop(1)
 	counts := []byte(`{"` + mail.NewID(1, 1, 0).String() + `":3}`)
 	if err := os.WriteFile(filepath.Join(h.configs[1].Dir, "interrupted"), counts, 0o600); err != nil {
@@ -83,7 +83,7 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	h.start(1)
 	h.ready()
 	if !hasNotice(h.members[1], "keeps restarting") {
-		t.Error("m2 does not report that it keeps restarting")
+		t.Error("m2 didn't report its restart loop")
 	}
 	h.until("m1 delivers the mail that m2 accepts", func() bool {
 		return h.awaitDelivery(h.submit(1, body)).Primary == first.id.ID

@@ -33,7 +33,7 @@ func TestOthersAcceptAllMailDuringDrain(t *testing.T) {
 					sent.Add(1)
 				case errors.As(err, &reply) && reply.Code == 421: // on a busy machine, the quorum may be lost for a moment
 				default:
-					t.Errorf("%s refuses a message: %v", m.cfg.Name, err)
+					t.Errorf("%s rejected a message: %v", m.cfg.Name, err)
 				}
 			}
 		})
@@ -48,7 +48,7 @@ func TestOthersAcceptAllMailDuringDrain(t *testing.T) {
 	sendMore()
 	drained := h.members[0].id.ID
 	if leader, _ := h.members[1].node.Leader(); leader != drained {
-		t.Errorf("member %v leads, want %v", leader, drained)
+		t.Errorf("leader is member %v, want %v", leader, drained)
 	}
 	h.propose(command.KindDrain, command.Drain{Member: drained})
 	h.until("the member is drained", func() bool { return h.members[1].fsm.Settings().Member(drained).DrainedAt != 0 })

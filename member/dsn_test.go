@@ -37,7 +37,7 @@ func (h *testBoundary) bounce(c command.MessageChange) (report string) {
 	v := h.members[0].fsm.View()
 	defer v.Close()
 	for m := range v.Messages(mail.ID{}) {
-		c.IDs = []mail.ID{m.ID} // the newest one is the last
+		c.IDs = []mail.ID{m.ID} // the newest one is last
 	}
 	c.Op = "bounce"
 	h.propose(command.KindMessage, c)
@@ -60,11 +60,11 @@ func TestBounceDoesNotRevealOperatorReason(t *testing.T) {
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	report := h.bounce(command.MessageChange{By: "alice-login", Reason: "suspected fraud"})
 	if !strings.Contains(report, "Message bounced by the administrator") {
-		t.Errorf("the report does not say what happened:\n%s", report)
+		t.Errorf("DSN doesn't say what happened:\n%s", report)
 	}
 	for _, internal := range []string{"alice-login", "suspected fraud"} {
 		if strings.Contains(report, internal) {
-			t.Errorf("the report contains %q:\n%s", internal, report)
+			t.Errorf("DSN leaks %q:\n%s", internal, report)
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestDSNsAreSigned(t *testing.T) {
 		name  string
 		text  []byte
 		mode  os.FileMode
-		fault string // empty: the report is signed
+		fault string // empty if the DSN should be signed
 	}{
 		{"no file", nil, 0, "no such file"},
 		{"RSA", encodePKCS8(t, rsaKey), 0o640, ""},
@@ -149,11 +149,11 @@ func verifySignature(t *testing.T, c *config.Config, text string) {
 	for _, field := range []string{"Subject", "To", "Reply-To", "Cc", "Content-Type"} {
 		found, _ := dkim.VerifyWithOptions(strings.NewReader(field+": forged\r\n"+text), options)
 		if len(found) == 1 && found[0].Err == nil {
-			t.Errorf("the signature stays valid with an added field %s", field)
+			t.Errorf("signature is still valid after adding header %s", field)
 		}
 	}
 	found, err := dkim.VerifyWithOptions(strings.NewReader(text), options)
 	if err != nil || len(found) != 1 || found[0].Err != nil || found[0].Domain != "example.org" {
-		t.Errorf("signatures %+v, %v, want a valid one of example.org, in:\n%s", found, err, text)
+		t.Errorf("got signatures %+v, %v; want a valid one for example.org in:\n%s", found, err, text)
 	}
 }

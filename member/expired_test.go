@@ -40,7 +40,7 @@ func TestHostsWithExpiredCertificatesRejoin(t *testing.T) {
 	join()
 	h.expireCertificate(client)
 	if _, err := boundary.DialAPI(client); !errors.Is(err, boundary.ErrExpired) || !strings.Contains(err.Error(), "--name mbx1 HOST") {
-		t.Errorf("got %v, want the commands that help", err)
+		t.Errorf("got %v, want an error that suggests the commands to run", err)
 	}
 
 	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "mbx1"})

@@ -60,7 +60,7 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 		}
 		taken = append(taken, l)
 	}
-	c.Socket = filepath.Join(t.TempDir(), "run", "mailraft.sock") // in a directory that does not exist
+	c.Socket = filepath.Join(t.TempDir(), "run", "mailraft.sock") // in a nonexistent directory
 	h.start(0)
 	h.until("the member leads", func() bool { return h.members[0].node.Lease().Valid() })
 	for _, want := range []string{"SMTP listener " + c.SMTP.Listen + " is closed", "the HTTP listener is unavailable", "set http.listen", "the admin socket is unavailable"} {
@@ -69,7 +69,7 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 		}
 	}
 	if why := h.members[0].localReport().Refusal; why == nil || !strings.Contains(why.Reason, "SMTP listener") {
-		t.Errorf("the member accepts no mail, because %+v", why)
+		t.Errorf("got refusal %+v, want one about the SMTP listener", why)
 	}
 	for _, l := range taken {
 		l.Close()

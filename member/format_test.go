@@ -45,14 +45,14 @@ func TestOldDataDirectories(t *testing.T) {
 	}
 	t.Run("this version", func(t *testing.T) {
 		if testing.Short() {
-			t.Skip("repeats the test with a new directory")
+			t.Skip("skipping in short mode: reruns the test with a new data directory")
 		}
 
 		file := cmp.Or(*freeze, filepath.Join(t.TempDir(), "data.tar.gz"))
 		if _, err := os.Stat(file); err == nil {
-			t.Fatalf("%s exists, and the data directory of a release is never replaced", file)
+			t.Fatalf("%s already exists; a release's data directory must never be replaced", file)
 		}
-		t.Run("write", func(t *testing.T) { // waits for the inner test, which is parallel like each test with a boundary
+		t.Run("write", func(t *testing.T) { // waits for the inner test, which is parallel like every test that starts a cluster
 			t.Run("member", func(t *testing.T) { makeDataDirectory(t, file) })
 		})
 		useDataDirectory(t, file)
@@ -65,12 +65,12 @@ func useDataDirectory(t *testing.T, file string) {
 	unpack(t, file, h.configs[i].Dir)
 	var report strings.Builder
 	if problems, err := datadir.Verify(h.configs[i].Dir, &report); problems > 0 || err != nil {
-		t.Fatalf("the check of the directory fails: %v\n%s", err, &report)
+		t.Fatalf("Verify failed: %v\n%s", err, &report)
 	}
 	h.start(i)
 	h.until("it leads", func() bool { return h.members[i].node.Lease().Valid() })
-	// The database copy of that time no longer exists. So another copy is activated,
-	// which must receive both messages.
+	// The original database copy no longer exists, so activate another, which must
+	// receive both messages.
 	copyB := tables.Copy{Name: "b", Addr: "maildir:" + h.mail()}
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{copyB}})
 	h.propose(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Reason: "long gone"})
@@ -78,7 +78,7 @@ func useDataDirectory(t *testing.T, file string) {
 	h.until("both messages arrive", func() bool { return h.arrived(deliveredText) && h.arrived(waitingText) })
 	h.awaitFinished()
 	if !h.isRejectionTracked() {
-		t.Error("the tracking record of the rejected message is not found")
+		t.Error("rejected message's tracking record wasn't found")
 	}
 }
 
@@ -118,7 +118,7 @@ func makeDataDirectory(t *testing.T, file string) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{
 		"reject-message-on-shadow-failure": "false",
-		"tracking-hold-time":               "3650d", // the test reads the records for years
+		"tracking-hold-time":               "3650d", // later versions will read these records for years
 	}})
 	put := func(text string) {
 		u, err := h.members[0].queue.Begin(h.ctx, mail.Client{})
@@ -135,7 +135,7 @@ func makeDataDirectory(t *testing.T, file string) {
 	put(deliveredText)
 	h.until("it is delivered", func() bool { return h.arrived(deliveredText) })
 	h.awaitFinished()
-	if err := h.members[0].stores.State.Compact(h.ctx); err != nil { // so that the state has tables, and not only its own log
+	if err := h.members[0].stores.State.Compact(h.ctx); err != nil { // so that the state has table files, not just a write-ahead log
 		t.Fatal(err)
 	}
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})

@@ -29,7 +29,7 @@ func TestUnusableDirectoryIsNotOpened(t *testing.T) {
 	}
 	stopped := id.MarkUnusable(fmt.Errorf("it was rolled back: %w", datadir.ErrUnusable))
 	if !errors.Is(stopped, datadir.ErrUnusable) || datadir.ExitCode(stopped) != 78 {
-		t.Errorf("stopped with %v", stopped)
+		t.Errorf("stopped with %v, want ErrUnusable and exit code 78", stopped)
 	}
 	for range 2 {
 		_, err = Start(c, hclog.NewNullLogger(), nil)
@@ -55,7 +55,7 @@ func TestRenewCertificate(t *testing.T) {
 	}
 	is := m.id.Credentials().Cert.Leaf
 	if is.SerialNumber.Cmp(was.SerialNumber) == 0 || is.NotAfter.Sub(was.NotAfter) < pki.CertLifetime/2 {
-		t.Errorf("expires %v, the old one %v", is.NotAfter, was.NotAfter)
+		t.Errorf("certificate wasn't renewed: expires %v, old one expired %v", is.NotAfter, was.NotAfter)
 	}
 	id, err := pki.IdentityOf(is)
 	if err != nil || id.Member != m.id.ID {
@@ -70,6 +70,6 @@ func TestRenewCertificate(t *testing.T) {
 	h.stop(0)
 	h.start(0)
 	if leaf := h.members[0].id.Credentials().Cert.Leaf; leaf.SerialNumber.Cmp(is.SerialNumber) != 0 || time.Until(leaf.NotAfter) < pki.CertLifetime {
-		t.Errorf("after a restart: %v", leaf.NotAfter)
+		t.Errorf("renewed certificate wasn't used after a restart; expires %v", leaf.NotAfter)
 	}
 }

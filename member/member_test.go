@@ -164,7 +164,7 @@ func (h *testBoundary) any() *Member {
 			return m
 		}
 	}
-	h.t.Fatal("no member runs")
+	h.t.Fatal("no member is running")
 	return nil
 }
 
@@ -277,7 +277,7 @@ func (h *testBoundary) awaitAcknowledged() {
 func (h *testBoundary) sameState() {
 	h.t.Helper()
 	var hashes []api.MemberHash
-	h.until("all members have a hash", func() (all bool) { // a member that receives the mark in a snapshot has none
+	h.until("all members have a hash", func() (all bool) { // a member that receives the mark in a snapshot has no hash
 		var err error
 		if hashes, err = h.any().StateHash(h.ctx); err != nil {
 			h.t.Fatal(err)
@@ -286,7 +286,7 @@ func (h *testBoundary) sameState() {
 	})
 	for _, x := range hashes {
 		if x.Hash != hashes[0].Hash {
-			h.t.Errorf("hashes of the state: %+v", hashes)
+			h.t.Errorf("state hashes differ: %+v", hashes)
 		}
 	}
 }
@@ -370,7 +370,7 @@ func TestThreeMembers(t *testing.T) {
 	h.send(60)
 	h.sameState()
 	for _, path := range []string{"/livez", "/readyz?verbose", "/metrics"} {
-		h.until(path+" is answered", func() bool { // on a busy machine, a short lease may end for a moment
+		h.until(path+" is answered", func() bool { // on a busy machine, a short lease may lapse briefly
 			resp, err := http.Get("http://" + h.members[1].cfg.HTTP.Listen + path)
 			if err != nil {
 				t.Fatal(err)
@@ -407,7 +407,7 @@ func TestFailedStart(t *testing.T) {
 	}
 	if c, err := net.Dial("tcp", h.configs[0].SMTP.Listen); err == nil {
 		c.Close()
-		t.Error("SMTP still listens")
+		t.Error("SMTP port is still open")
 	}
 	l.Close()
 	h.start(0)
@@ -426,7 +426,7 @@ func TestJoinCanBeRetried(t *testing.T) {
 	c.Name, c.Dir, c.Cluster.Listen = "m2", t.TempDir(), freeAddr(t)
 	c.Cluster.Advertise = c.Cluster.Listen
 	if _, err := boundary.Join(h.ctx, c, freeAddr(t), token); err == nil {
-		t.Fatal("joined although no member was asked")
+		t.Fatal("Join succeeded without reaching a member")
 	}
 	var lost struct {
 		ID mail.MemberID `json:"queue_database_id"`
@@ -471,7 +471,8 @@ func TestJoinCanBeRetriedAfterStoringKey(t *testing.T) {
 	c.Name, c.Dir, c.Cluster.Listen = "m2", t.TempDir(), freeAddr(t)
 	c.Cluster.Advertise = c.Cluster.Listen
 
-	// The first attempt reaches no member, but chooses the ID. The second one ends where a kill could end it.
+	// The first attempt reaches no member, but chooses the ID. The second stops
+	// partway, as if it had been killed.
 	_, _ = boundary.Join(h.ctx, c, freeAddr(t), text)
 	dir := datadir.IdentityDir(c.Dir)
 	var pending datadir.Identity
@@ -486,7 +487,7 @@ func TestJoinCanBeRetriedAfterStoringKey(t *testing.T) {
 	}
 
 	if _, err := boundary.Join(h.ctx, c, h.configs[0].Cluster.Listen, text); err != nil {
-		t.Errorf("the repeated join has failed: %v", err)
+		t.Errorf("retrying the join failed: %v", err)
 	}
 }
 
@@ -548,7 +549,7 @@ func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 func TestOneMember(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	if b := h.members[0].fsm.Settings().Boundary; time.Since(b.Created.Std()).Abs() > time.Hour || b.QuorumReturned != 0 {
-		t.Errorf("created %v, delivery held since %v", b.Created, b.QuorumReturned)
+		t.Errorf("got Created %v and QuorumReturned %v, want a recent time and 0", b.Created, b.QuorumReturned)
 	}
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	h.send(10)
@@ -599,7 +600,7 @@ func TestVerifyKnowsWhatIsCommitted(t *testing.T) {
 		domain := fmt.Sprintf("d%d.test", i)
 		h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: domain, Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}}})
 		for _, m := range h.members {
-			h.until(domain+" is known", func() bool { // on a busy machine, a short lease may end for a moment
+			h.until(domain+" is known", func() bool { // on a busy machine, a short lease may lapse briefly
 				err := m.queue.Verify(h.ctx, mail.Address{Local: "u", Domain: domain}, false)
 				if r := (*mail.Reply)(nil); errors.As(err, &r) && r.Permanent() {
 					t.Fatalf("%s: %s: %v", m.cfg.Name, domain, err)
@@ -611,7 +612,7 @@ func TestVerifyKnowsWhatIsCommitted(t *testing.T) {
 	h.until("a recipient in an unknown domain is rejected", func() bool {
 		err := h.members[2].queue.Verify(h.ctx, mail.Address{Local: "u", Domain: "elsewhere.example"}, false)
 		if err == nil {
-			t.Fatal("it was accepted")
+			t.Fatal("recipient was accepted, want an error")
 		}
 		r := (*mail.Reply)(nil)
 		return errors.As(err, &r) && r.Code == 550

@@ -106,7 +106,7 @@ func dashboardExpressions(t *testing.T) (list []expression) {
 	}
 	for _, p := range dashboard.Panels {
 		if p.Title == "" || p.Description == "" || len(p.Targets) == 0 {
-			t.Errorf("the panel %q lacks a title, a description or a query", p.Title)
+			t.Errorf("panel %q is missing a title, description or query", p.Title)
 		}
 		for _, x := range p.Targets {
 			list = append(list, expression{x.Expr, x.LegendFormat})
@@ -134,10 +134,10 @@ func alertExpressions(t *testing.T) (list []expression) {
 			fields[f[1]] = f[2]
 		}
 		if fields["expr"] == "" || fields["summary"] == "" || !suggestedCommand.MatchString(fields["description"]) {
-			t.Errorf("the rule %s lacks an expression, a summary or a command that helps", fields["alert"])
+			t.Errorf("rule %s is missing an expression, summary or suggested command", fields["alert"])
 		}
 		if strings.HasPrefix(fields["expr"], "mailraft_frontend_") {
-			continue // a member does not have this series, and package frontend tests it
+			continue // members don't export this series; package frontend tests it
 		}
 		list = append(list, expression{fields["expr"], fields["summary"] + fields["description"]})
 	}
@@ -154,7 +154,7 @@ var (
 // findMissing describes the series, labels and values that e uses but metrics
 // doesn't contain.
 func findMissing(e expression, metrics string) (missing []string) {
-	var samples []string // of all series of the expression
+	var samples []string // across all of the expression's series
 	for _, s := range selector.FindAllStringSubmatch(e.query, -1) {
 		found := regexp.MustCompile(`(?m)^`+s[1]+`[{ ].*$`).FindAllString(metrics, -1)
 		if len(found) == 0 {

@@ -43,7 +43,7 @@ func TestCommandsTimeOutWithoutQuorum(t *testing.T) {
 			err := client.Post(h.ctx, c.path, nil, c.body, nil)
 			var p *api.Problem
 			if !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable {
-				t.Errorf("the answer is %v", err)
+				t.Errorf("got %v, want status 503", err)
 			}
 		})
 	}

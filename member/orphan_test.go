@@ -87,7 +87,7 @@ func TestUnusedContentIsDeleted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, m := range h.members { // only a majority has it, and members fetch only content of accepted messages
+		for _, m := range h.members { // only a majority has it, and members only fetch content for accepted messages
 			h.until("it is here", func() bool {
 				_, ok := m.content.Stat(c.ID)
 				return ok || m.replica.Pull(h.ctx, c) == nil
@@ -98,14 +98,14 @@ func TestUnusedContentIsDeleted(t *testing.T) {
 	long, short := orphan(time.Hour), orphan(2*time.Second)
 	refused := orphan(2 * time.Second)
 	a, err := h.members[0].Propose(h.ctx, command.KindAccept, command.Accept{Submission: mail.Submission{Content: refused,
-		Envelope: mail.Envelope{Recipients: []string{"u@example.test"}}, Primary: h.members[0].id.ID}}) // refused, because no member holds the content
+		Envelope: mail.Envelope{Recipients: []string{"u@example.test"}}, Primary: h.members[0].id.ID}}) // rejected: no holders
 	if err != nil || a.Rejected == nil {
 		t.Fatalf("%+v, %v", a, err)
 	}
 	h.until("all members have them", func() bool { return h.stored() == 9 })
 	h.sweep(0)
 	if n := h.stored(); h.members[0].now() < short.NotAfter && n != 9 {
-		t.Errorf("%d contents are left before their not-after time", n)
+		t.Errorf("got %d blobs before their not-after time, want 9", n)
 	}
 	h.until("the not-after times have passed", func() bool { return h.members[2].now() > refused.NotAfter && h.members[1].now() > refused.NotAfter })
 	h.until("content that cannot be accepted any more is deleted", func() bool { h.sweep(0); return h.stored() <= 3*3 && h.members[0].now() > refused.NotAfter })
@@ -121,7 +121,7 @@ func TestUnusedContentIsDeleted(t *testing.T) {
 			if err == nil && !info.IsDir() {
 				size += info.Size()
 			}
-			return nil // the file may have been deleted meanwhile
+			return nil // the file may have been deleted concurrently
 		})
 		t.Logf("%s: %.1f MB in all, content %.1f MB", m.cfg.Name, float64(size)/1e6, float64(m.content.Stats().Bytes)/1e6)
 		if err != nil || size > 64<<20 {

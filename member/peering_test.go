@@ -68,7 +68,7 @@ func TestRolledBackMemberAndSlowMember(t *testing.T) {
 		m, _ := v.Member(id)
 		return m.Commit > end
 	})
-	h.stop(2) // it is behind from now on
+	h.stop(2) // it falls behind from here on
 	h.propose(command.KindQueue, command.QueueChange{Suspend: true})
 	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: 20, Sessions: 4, RetryDelay: 50 * time.Millisecond,
 		Targets:   []string{h.members[0].smtpPorts.Addrs()[0], h.members[1].smtpPorts.Addrs()[0]},
@@ -127,7 +127,7 @@ func TestCloneStartedByMistake(t *testing.T) {
 	h.stop(0)
 	h.send(10)
 	if h.isUnusable(1) || h.isUnusable(2) {
-		t.Error("a copy has stopped an original")
+		t.Error("a clone stopped an original member")
 	}
 	h.replaceDisk(0, original)
 	h.start(0)
@@ -154,7 +154,7 @@ func TestRecoveryByMistake(t *testing.T) {
 	h.stop(0)
 	h.send(20)
 	if h.isUnusable(1) || h.isUnusable(2) {
-		t.Error("the recovered member has stopped another one")
+		t.Error("the recovered member stopped another member")
 	}
 }
 
@@ -225,7 +225,7 @@ func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
 	})
 	for _, m := range h.members[1:3] {
 		if reason, _ := m.greeter.Restriction(); reason != "" {
-			t.Fatalf("the image has stopped %s: %s", m.cfg.Name, reason)
+			t.Fatalf("the recovered image stopped %s: %s", m.cfg.Name, reason)
 		}
 	}
 	h.start(second)

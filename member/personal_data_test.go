@@ -95,7 +95,8 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 		t.Errorf("before the hold times, found\n%q, want\n%q", got, wantBefore)
 	}
 
-	// The member runs from now on, because a restart replaces some files. A second message is in the newest ones.
+	// Keep the member running from here on, because a restart replaces some files.
+	// A second message goes into the newest ones.
 	h.configs[0].Log.EraseInterval = 500 * time.Millisecond
 	h.startWithLogFile()
 	h.sendMarked()
@@ -103,7 +104,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{unreachable}})
 	mailbox = directory.Mailbox{Address: "away@example.test", Database: "DB2"}
 	h.propose(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{mailbox}})
-	h.submit(0, []byte("\r\n"), mailbox.Address) // a message that waits must not keep the expired ones on disk
+	h.submit(0, []byte("\r\n"), mailbox.Address) // a queued message mustn't keep the expired ones on disk
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1s", "tracking-hold-time": "0"}})
 	h.awaitFiles(wantAfter)
 	after := h.queryEachRoute(clients, id)
@@ -297,7 +298,7 @@ func (h *testBoundary) checkLogged(name, request string) {
 		h.t.Fatal(err)
 	}
 	if !regexp.MustCompile(name + `.* request="` + regexp.QuoteMeta(request) + `"`).Match(log) {
-		h.t.Errorf("the log does not say that %s has sent %s", name, request)
+		h.t.Errorf("log doesn't show that %s sent %s", name, request)
 	}
 }
 

@@ -76,10 +76,10 @@ func TestPressure(t *testing.T) {
 	post(h.ctx, 3)
 	h.until("the queue is too long", func() bool { return resource("queue").Level == resubmit.High })
 	if _, err := m.queue.Begin(h.ctx, mail.Client{}); err == nil || !strings.HasPrefix(err.Error(), "452 4.3.1 Queue on m1.example.test is full") {
-		t.Errorf("new mail: %v", err)
+		t.Errorf("Begin returned %v, want a 452 reply for a full queue", err)
 	}
 	if _, _, err := m.queue.Upload(h.ctx, strings.NewReader("a report to a sender")); err != nil {
-		t.Errorf("a report to a sender: %v", err)
+		t.Errorf("uploading a DSN: %v", err)
 	}
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 	h.until("the request is completed", func() bool { return request().State == tables.RequestCompleted })

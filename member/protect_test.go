@@ -30,7 +30,7 @@ func TestProtectionStartsWithTheSecondMember(t *testing.T) {
 		return entries[command.KindTick] >= 3
 	})
 	if n := entries[command.KindProtect]; n > 0 {
-		t.Errorf("the only member has proposed Protect %d times", n)
+		t.Errorf("sole member proposed Protect %d times, want 0", n)
 	}
 
 	h.join(h.configure())

@@ -142,13 +142,14 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 
 	empty := newMailboxes(t, "")
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + empty.Addr().String()}}})
-	want(1, "anna@asked.test", 250) // and the answer is renewed
+	want(1, "anna@asked.test", 250) // and the cached result is refreshed
 	h.until("a member says that anna is refused", func() bool { return h.rcpt(1, "anna@asked.test") == 450 })
 	// The server has lost its users, so no member knows whether bob exists.
 	h.until("a member does not believe that server", func() bool { return h.rcpt(1, "bob@asked.test") == 450 })
 	want(1, "first@new.test", 450) // also in a domain without known recipients
 
-	// Without the other member, this member cannot know whether the directory lists the recipient now.
+	// Without the other member, this one can't tell whether the recipient has been
+	// added to the directory.
 	server = newMailboxes(t, "anna")
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
 	h.until("the server rejects a recipient", func() bool { return h.rcpt(1, "nobody@asked.test") == 550 })
@@ -193,12 +194,12 @@ func TestMailDoesNotBounceWhileServerHasLostItsUsers(t *testing.T) {
 	server.set("")
 	for _, to := range []string{"anna@listed.test", "bob@listed.test"} {
 		if r := deliver(to); r.State != tables.Pending {
-			t.Errorf("%s, without users: %+v", to, r)
+			t.Errorf("%s, while the server has no users: got %+v, want Pending", to, r)
 		}
 	}
 	server.set("anna")
 	if r := deliver("bob@listed.test"); r.State != tables.Failed {
-		t.Errorf("bob, who does not exist: %+v", r)
+		t.Errorf("nonexistent user bob: got %+v, want Failed", r)
 	}
 }
 
@@ -229,5 +230,5 @@ func TestRejectedRecipientsServeAsControlsIfThereAreNoOthers(t *testing.T) {
 	want("new@asked.test", "[bob@asked.test]")
 	want("new@other.test", "[bob@asked.test]")
 	want("anna@asked.test", "[bob@asked.test]")
-	want("bob@asked.test", "[]") // otherwise, recipients that were removed one after the other would never be forgotten
+	want("bob@asked.test", "[]") // otherwise, recipients that were removed one after another would never be forgotten
 }

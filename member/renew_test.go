@@ -126,7 +126,7 @@ func TestRemovedMemberIsDisconnected(t *testing.T) {
 		select {
 		case <-closed:
 		case <-h.ctx.Done():
-			t.Fatal("a connection stays open")
+			t.Fatal("connection wasn't closed")
 		}
 	}
 	for _, m := range others {
@@ -171,7 +171,7 @@ func TestAbsentAndNewMembersGetTheNewSecret(t *testing.T) {
 	for _, m := range h.members {
 		secret, readErr := os.ReadFile(m.id.Path(datadir.FileSecret))
 		if _, err := pki.OpenCA(rotation.CA, rotation.CAKey, secret); err != nil {
-			t.Errorf("the secret on the disk of %s does not open the new CA: %v", m.cfg.Name, errors.Join(readErr, err))
+			t.Errorf("secret on %s's disk doesn't decrypt the new CA: %v", m.cfg.Name, errors.Join(readErr, err))
 		}
 	}
 }

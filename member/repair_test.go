@@ -56,13 +56,13 @@ func TestNewMemberVotesBeforeItsSafetyNetIsFilled(t *testing.T) {
 		return row.CompleteActive >= waiting[4].Index()
 	})
 	if n := len(queue.NewHolders(m.id.ID, m.fsm).Peers()); n != 3 {
-		t.Errorf("it has %d peers, want 3", n)
+		t.Errorf("got %d peers, want 3", n)
 	}
-	before := queue.NewHolders(99, first.fsm) // a member that has not applied its own joining yet
+	before := queue.NewHolders(99, first.fsm) // a member that hasn't applied its own join yet
 	if ps := before.Peers(); len(ps) != 0 {
-		t.Errorf("a member that is not in its own state yet has the peers %v", ps)
+		t.Errorf("member that hasn't applied its own join has peers %v, want none", ps)
 	}
 	if s := m.repair.Progress(); s.Missing == 0 || row.Complete >= waiting[0].Index() {
-		t.Errorf("%d contents are missing, but the state shows the member as complete up to %d", s.Missing, row.Complete)
+		t.Errorf("%d blobs are missing, but the state shows the member as complete up to %d", s.Missing, row.Complete)
 	}
 }

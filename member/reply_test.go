@@ -25,7 +25,7 @@ func TestReplies(t *testing.T) {
 	}
 	h.until("members are known by their names in mail", func() bool { return m.isMemberHost("M2.example.test") && m.isMemberHost(m.cfg.Hostname) })
 	if m.isMemberHost("m2.example.org") || m.isMemberHost("") {
-		t.Error("a host that is not a member counts as one")
+		t.Error("isMemberHost = true for a host that isn't a member")
 	}
 
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": "false", "commit-timeout": "5s"}})

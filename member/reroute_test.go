@@ -29,12 +29,12 @@ func TestQueuedMailFollowsDirectory(t *testing.T) {
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: directory.Accepted, Database: "DB1"}}})
 	h.until("the message waits for the directory", func() bool { r := recipient(); return r.Destination() == mail.UnroutedQueue && r.Attempts > 0 })
 	if r := recipient(); r.State != tables.Pending || r.Reply.Permanent() {
-		t.Errorf("the recipient is %s with %v", r.State, r.Reply)
+		t.Errorf("recipient is %s with reply %v, want pending without a permanent failure", r.State, r.Reply)
 	}
 
 	h.propose(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{{Address: "u1@example.test", Database: "DB2"}}})
 	h.until("the message is delivered", func() bool { return recipient().State != tables.Pending })
 	if r := recipient(); r.State != tables.Delivered || r.Database != "DB2" {
-		t.Errorf("the recipient is %s in %s", r.State, r.Database)
+		t.Errorf("recipient is %s in %s, want delivered in DB2", r.State, r.Database)
 	}
 }

@@ -26,7 +26,7 @@ func TestResubmission(t *testing.T) {
 	h.send(5)
 	h.awaitFinished()
 	before := h.messages()
-	mailboxes, err := filepath.Glob(filepath.Join(h.mail(), "*")) // not the directory of the copy, because nothing is delivered without it
+	mailboxes, err := filepath.Glob(filepath.Join(h.mail(), "*")) // keep the copy's directory itself, or nothing would be delivered
 	if err != nil || len(mailboxes) == 0 {
 		t.Fatalf("%d mailboxes: %v", len(mailboxes), err)
 	}
@@ -66,7 +66,7 @@ func TestResubmission(t *testing.T) {
 	h.until("all messages were delivered again", func() bool { after = h.messages(); return len(after) == 5 })
 	for id, text := range after {
 		if got := strings.Replace(text, "; repeated\r\nX-Mailraft-Resubmit: 1", "", 1); got == text || got != strings.Replace(before[id], "; repeated", "", 1) {
-			t.Errorf("%s was delivered again as\n%.500s\nbut was\n%.500s", id, text, before[id])
+			t.Errorf("%s was resubmitted as\n%.500s\nbut the original was\n%.500s", id, text, before[id])
 		}
 	}
 	h.until("the request is completed", func() bool {

@@ -22,8 +22,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Behind Postfix, the default route leads to Dovecot, so a salvaged bounce must
-// still use notice-next-hop.
+// Behind Postfix, the default route points to Dovecot, so a salvaged bounce
+// must still use notice-next-hop.
 func TestSalvagedBounceUsesNoticeNextHop(t *testing.T) {
 	h := newLoneMember(t)
 	hop := "smtp://" + freeAddr(t) // Postfix is down
@@ -64,7 +64,7 @@ func TestSalvageDoesNotForwardAgain(t *testing.T) {
 	})
 	for _, r := range salvaged.Recipients {
 		if r.Address != "anna@example.test" {
-			t.Errorf("the message is queued again for %s", r.Address)
+			t.Errorf("message was queued again for %s", r.Address)
 		}
 	}
 }
@@ -96,7 +96,7 @@ func TestSalvageKeepsRecipients(t *testing.T) {
 		"boss@corp.test detail= original=sales@corp.test unrouted=false",
 	}
 	if !slices.Equal(got, want) {
-		t.Fatalf("the recipients are %q, want %q", got, want)
+		t.Fatalf("recipients = %q, want %q", got, want)
 	}
 
 	h.propose(command.KindDirectory, newHire)
@@ -220,7 +220,7 @@ func TestSalvageSurvivesCorruptLog(t *testing.T) {
 
 	old, err := recovery.OpenSalvage(h.configs[0].Dir, hclog.NewNullLogger())
 	if err != nil {
-		t.Fatalf("salvage fails before --force is considered: %v", err)
+		t.Fatalf("salvage failed before --force could apply: %v", err)
 	}
 	defer old.Close()
 	if list := old.All(); len(list) != 1 || old.Damage() == nil {

@@ -102,13 +102,13 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 				t.Errorf("%d messages were marked as lost", len(r.Unstored))
 			}
 			if r.Elsewhere == 0 {
-				t.Error("the report has no mail of other members")
+				t.Error("report doesn't count any mail stored on other members")
 			}
 			h.start(tt.survivor)
 			survivor := h.members[tt.survivor]
 			h.until("the survivor leads", survivor.node.Lease().Valid)
 			if n := len(survivor.repair.ListMissing()); n != r.Elsewhere {
-				t.Errorf("a salvage would look for %d contents, want %d", n, r.Elsewhere)
+				t.Errorf("salvage would look for %d blobs, want %d", n, r.Elsewhere)
 			}
 
 			h.rejoinWithContent(tt.returns)
@@ -212,11 +212,11 @@ func TestBackupSkipsShardThatIsDown(t *testing.T) {
 	}
 	_, tail, err := backup.Check(&saved, nil)
 	if err != nil || tail.Absent == 0 {
-		t.Fatalf("the backup lacks %d contents: %v", tail.Absent, err)
+		t.Fatalf("got %d absent blobs and error %v, want some absent and no error", tail.Absent, err)
 	}
-	// Only content for which a running member has stood in may have been fetched.
+	// Content may only have been fetched if a running member was its stand-in.
 	if n := m.replica.Stats().Pulls - pulls; n > tail.ContentCount {
-		t.Errorf("%d attempts to fetch for the %d contents of the backup", n, tail.ContentCount)
+		t.Errorf("got %d fetch attempts, want at most the backup's %d blobs", n, tail.ContentCount)
 	}
 }
 
@@ -245,7 +245,7 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !r.Backup.WithoutSafetyNet || r.Counts.InSafetyNet != 0 {
-		t.Errorf("the backup claims to have delivered mail: %+v", r)
+		t.Errorf("backup claims to include the Safety Net: %+v", r)
 	}
 	if r.Unstored != 0 {
 		t.Errorf("the content of %d messages is missing", r.Unstored)
@@ -310,7 +310,7 @@ func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 				r, _ := v.Request(1)
 				return r
 			}
-			h.ready() // the new member votes only after it has found that no running member has the mail
+			h.ready() // the new member only votes once it has found that no running member has the mail
 			h.until("the request has found all mail", func() bool { return request().Scanned })
 			if r := request(); !r.IsOpen() || w.repair.CountLost() > 0 {
 				t.Fatalf("the request is %s, and %d messages count as lost", r.State, w.repair.CountLost())
@@ -334,7 +334,7 @@ func (h *testBoundary) removeSecond() {
 		return api.NewClient(h.any().cfg.Socket).Post(h.ctx, "/v1/members/m2/remove", nil, order, new(api.Change))
 	}
 	if remove("") == nil {
-		h.t.Error("m2 was given up without consent")
+		h.t.Error("m2 was removed without confirmation")
 	}
 	if err := remove("m2"); err != nil {
 		h.t.Fatal(err)

@@ -42,7 +42,7 @@ func TestSnapshotCatchesUpMemberThatWasDown(t *testing.T) {
 	_, last := h.logOf(1)
 	h.stop(1)
 	h.send(30)
-	h.until("the others have deleted log entries that it lacks", func() bool {
+	h.until("the others have deleted log entries that it needs", func() bool {
 		first, _ := h.logOf(0)
 		return first > last+1
 	})
@@ -102,17 +102,17 @@ func TestConflictingLogIsDiscarded(t *testing.T) {
 			own[i] = &raft.Log{Type: raft.LogCommand, Data: tick}
 		}
 		before, err = dir.Log.LastIndex()
-		// The others may have elected another leader while they stopped. No entry of that leader may
-		// have the term of these entries.
+		// The others may have elected a new leader while stopping. These entries
+		// mustn't share a term with that leader's.
 		err2 := dir.Log.SetUint64([]byte("CurrentTerm"), 50)
 		return errors.Join(err, err1, err2, dir.Log.Extend(0, 0, own))
 	})
-	for _, i := range others { // their next term must differ from that of these entries
+	for _, i := range others { // their next term must differ from these entries' term
 		h.offline(i, func(dir *datadir.Offline) error { return dir.Log.SetUint64([]byte("CurrentTerm"), 99) })
 		h.start(i)
 	}
 	h.until("the others accept mail", func() bool { return h.members[others[0]].queue.Ready() == nil })
-	h.until("the others have deleted log entries that it lacks", func() bool {
+	h.until("the others have deleted log entries that it needs", func() bool {
 		h.propose(command.KindTick, command.Tick{})
 		for _, i := range others { // either of them may be the leader
 			if first, _ := h.logOf(i); first <= before+1 {
@@ -122,7 +122,7 @@ func TestConflictingLogIsDiscarded(t *testing.T) {
 		return true
 	})
 	if _, last := h.logOf(others[0]); last >= before+alone/2 {
-		t.Fatalf("the log of the others already ends at %d", last)
+		t.Fatalf("the other members' log already ends at %d", last)
 	}
 	h.start(leader)
 	select {
@@ -144,14 +144,14 @@ func TestConflictingLogIsDiscarded(t *testing.T) {
 func TestLogIsLimitedBySize(t *testing.T) {
 	const (
 		maxSize   = 2 << 20
-		entrySize = 1 << 10 // about as large as the entries of mail
+		entrySize = 1 << 10 // about the size of a message's entry
 		sessions  = 64
 	)
 	h := newTestBoundary(t, 3, func(c *config.Config) { c.Log.MaxSize = "2MiB" })
 	h.send(10)
 	_, away := h.logOf(2)
 	h.stop(2)
-	long := command.Configure{Set: map[string]string{"nobody-knows": ""}, Reason: strings.Repeat("x", entrySize)} // refused, but in the log
+	long := command.Configure{Set: map[string]string{"nobody-knows": ""}, Reason: strings.Repeat("x", entrySize)} // rejected but logged
 	var work sync.WaitGroup
 	for range sessions {
 		work.Go(func() {
@@ -168,7 +168,7 @@ func TestLogIsLimitedBySize(t *testing.T) {
 		h.until("the log fits", func() bool { return m.stores.Log.EntryBytes() <= maxSize })
 		first, last := h.logOf(i)
 		if first <= away || last < first {
-			t.Errorf("m%d: the log has entries %d to %d, but was too large since %d", i+1, first, last, away)
+			t.Errorf("m%d: log has entries %d to %d, want those up to %d deleted", i+1, first, last, away)
 		}
 	}
 	h.stop(0)

@@ -20,6 +20,6 @@ func TestMemberWithKnownCorruptionSkipsHash(t *testing.T) {
 		t.Fatal(err)
 	}
 	if hashes[0].Hash != "" {
-		t.Errorf("the member has computed the hash %s", hashes[0].Hash)
+		t.Errorf("member computed hash %s despite the corruption", hashes[0].Hash)
 	}
 }

@@ -19,7 +19,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(3)
 	h.awaitFinished()
-	sent := 0 // more than three if a client has sent its message again
+	sent := 0 // more than three if a client resent its message
 	v := h.members[0].fsm.View()
 	for range v.Messages(mail.ID{}) {
 		sent++
@@ -42,7 +42,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	})
 	h.emptySafetyNet()
 	if n := delivered(0); n != sent || n < 3 {
-		t.Errorf("%d of %d messages are found after they have expired", n, sent)
+		t.Errorf("found %d of %d messages after they expired", n, sent)
 	}
 
 	h.stop(1)
@@ -50,7 +50,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.start(1)
-	h.until("the member has copied the records that it lacks", func() bool { return delivered(1) == sent })
+	h.until("the member has backfilled its missing records", func() bool { return delivered(1) == sent })
 	var found api.Tracked
 	h.until("all members answer a search", func() bool {
 		var err error
@@ -58,7 +58,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 		return err == nil && len(found.Unreachable) == 0
 	})
 	if len(found.Items) != sent {
-		t.Errorf("a search on all members finds %d messages, expected %d", len(found.Items), sent)
+		t.Errorf("search on all members found %d messages, want %d", len(found.Items), sent)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestAMemberStartsWithoutAccessToItsTrackingRecords(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := os.Stat(lock); err != nil {
-		t.Errorf("the records were deleted, although they are not damaged: %v", err)
+		t.Errorf("intact records were deleted: %v", err)
 	}
 }
 
@@ -107,6 +107,6 @@ func TestSearchFindsRejectionsOnOtherMembersAndListsUnresponsiveOnes(t *testing.
 		return len(found.Items) == 1
 	})
 	if !slices.Equal(found.Unreachable, []string{silent}) {
-		t.Errorf("no reply from %q, expected %s", found.Unreachable, silent)
+		t.Errorf("no reply from %q, want %s", found.Unreachable, silent)
 	}
 }

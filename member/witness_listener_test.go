@@ -20,7 +20,7 @@ func TestWitnessListenerNeverCollides(t *testing.T) {
 			got = addr.String()
 		}
 		if got != c.want {
-			t.Errorf("%+v: the address is %q", c, got)
+			t.Errorf("%+v: got address %q", c, got)
 		}
 	}
 }

@@ -62,7 +62,7 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	w := h.addWitness(func(c *config.Config) { c.Disk.SpaceMedium = "1000000GiB" })
 	h.until("the witness has scanned the mail", func() bool { return w.repair.Checked() >= 5 && !w.repair.Progress().Counting })
 	if stored, missing := listStored(w), w.repair.Progress().Missing; len(stored) > 0 || missing > 0 {
-		t.Errorf("the witness has fetched %v, and misses %d contents", stored, missing)
+		t.Errorf("witness stored %v and is missing %d blobs, want none of either", stored, missing)
 	}
 	if conn, err := net.Dial("tcp", w.cfg.SMTP.Listen); err == nil {
 		conn.Close()
@@ -73,11 +73,11 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	}
 	h.until("the disk of the witness is short", func() bool { return w.Pressure().Level == resubmit.Medium })
 	if level, why := w.boundaryPressure(); level != resubmit.Normal {
-		t.Errorf("resubmission pauses: %s", why)
+		t.Errorf("resubmission is paused: %s", why)
 	}
 	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: w.cfg.Name, Lifetime: 60_000})
 	if token, _ := pki.ParseToken(text); !token.Witness {
-		t.Errorf("a token that replaces the witness is not marked; error: %v", err)
+		t.Errorf("token that replaces the witness isn't marked as a witness token; error: %v", err)
 	}
 
 	h.stop(1)
@@ -119,7 +119,7 @@ func TestFullWitness(t *testing.T) {
 		return fmt.Sprint(err) == reply.NoSpace.Reply().Error()
 	})
 	if !slices.ContainsFunc(adminHost{m1}.Ready(), func(c api.Check) bool { return c.Name == api.CheckHolders && !c.OK }) {
-		t.Error("m1 is ready")
+		t.Error("m1 passed the holders check, want a failure")
 	}
 	setRejection := func(value string) {
 		h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": value}})

@@ -205,7 +205,7 @@ func TestProblemsAreNotClearedWithoutLeader(t *testing.T) {
 	}
 	got := slices.Sorted(maps.Keys(w.confirmed))
 	if want := []string{critical, degraded, "m2: no answer for", noLeader}; len(w.unreportedChanges) > 0 || !slices.Equal(got, want) {
-		t.Errorf("the problems are %q, the changes %q", got, w.unreportedChanges)
+		t.Errorf("got problems %q and changes %q, want four problems and no changes", got, w.unreportedChanges)
 	}
 }
 

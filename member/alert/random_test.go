@@ -156,7 +156,7 @@ func (c *randomCluster) checkReported(t *testing.T, name string) {
 
 		isReported = isReported && absent < 5 || strings.Contains(strings.Join(c.sent[minute], ""), "now: "+name)
 		if present == 120 && !isReported {
-			t.Errorf("minute %d: %q has lasted for two hours without an alert", minute, name)
+			t.Errorf("minute %d: %q lasted for two hours without an alert", minute, name)
 		}
 	}
 }

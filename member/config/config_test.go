@@ -40,23 +40,23 @@ func TestDeliverConfig(t *testing.T) {
 		t.Errorf("%+v", d)
 	}
 	if err := c.Deliver.complete(); err != nil || len(c.Deliver.Sources) != 2 {
-		t.Errorf("completed twice: sources %v, error %v", c.Deliver.Sources, err)
+		t.Errorf("after completing twice: got sources %v and error %v, want two sources", c.Deliver.Sources, err)
 	}
 	if got, err := c.Deliver.Login("isp", "Relay.test:587"); err != nil || got.User != "u" || got.Password != "s3 cret" {
 		t.Errorf("%s, %v", got, err)
 	}
 	if got, _ := c.Deliver.Login("isp", "thief.test:587"); got.Password != "" {
-		t.Error("a server that is not listed gets the password")
+		t.Error("Login returned the password for an unlisted server")
 	}
 	c.Deliver.Credentials["old"] = Credential{User: "u", PasswordFile: password}
 	if got, _ := c.Deliver.Login("old", "relay.test:587"); got.Password != "" {
-		t.Error("a credential without hosts gives its password away")
+		t.Error("Login returned the password of a credential without hosts")
 	}
 	if err := c.Deliver.Check(); err == nil || !strings.Contains(err.Error(), "credential.old: requires hosts") {
 		t.Errorf("a credential without hosts is not reported: %v", err)
 	}
 	if _, err := c.Deliver.Login("other", "relay.test:587"); err == nil {
-		t.Error("a missing credential was found")
+		t.Error("Login succeeded for a nonexistent credential")
 	}
 	for text, want := range map[string]string{
 		"source-address = [\"127.0.0.1\", \"127.0.0.2\"]":   "source-address",
@@ -85,7 +85,7 @@ func TestCgroupFiles(t *testing.T) {
 		t.Errorf("without the file: %q", got)
 	}
 	if n := maxMemory(); n < 1<<20 {
-		t.Errorf("this machine has %d bytes", n)
+		t.Errorf("maxMemory() = %d, want at least 1 MiB", n)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestDKIMKeyForDSNs(t *testing.T) {
 	for _, tt := range []struct {
 		name, host string
 		domains    []string
-		want       string // domain of the key, or a part of the error
+		want       string // the key's domain, or a substring of the error
 	}{
 		{"no keys", "mx1.example.org", nil, ""},
 		{"the domain above", "mx1.example.org", []string{"example.org"}, "example.org"},
@@ -179,7 +179,7 @@ func TestTokenIsReadAtEachLogin(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "token")
 	d := Deliver{Credentials: map[string]Credential{"cloud": {Hosts: []string{"relay.test"}, User: "u", TokenFile: file}}}
 	if err := errors.Join(d.complete(), d.Check()); err != nil {
-		t.Errorf("the member does not start before the token is there: %v", err)
+		t.Errorf("config was rejected because the token doesn't exist yet: %v", err)
 	}
 	for _, token := range []string{"first", "renewed"} {
 		if err := os.WriteFile(file, []byte(token+"\n"), 0o600); err != nil {

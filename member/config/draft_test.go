@@ -33,7 +33,7 @@ func TestDraftSet(t *testing.T) {
 	}
 	d := loadDraft(t, "name = \"\"\"\nx\"\"\"\n")
 	if err := d.Set("name", "new"); err == nil {
-		t.Errorf("a value of several lines was changed to\n%s", d.text)
+		t.Errorf("Set succeeded on a multiline value:\n%s", d.text)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestDraftSaveFollowsSymlink(t *testing.T) {
 		t.Fatal(err)
 	}
 	if to, err := os.Readlink(link); err != nil || to != target {
-		t.Errorf("the link leads to %q, want %q (%v)", to, target, err)
+		t.Errorf("symlink points to %q, want %q (%v)", to, target, err)
 	}
 	if saved, err := LoadDraft(target); err != nil || saved.Values.Name != "m1" {
 		t.Errorf("the target contains %q (%v)", saved.text, err)

@@ -20,7 +20,7 @@ func TestMasterPasswordGoesOnlyToListedServers(t *testing.T) {
 		{"mbx1.example.org.evil.example", "993", ""},
 	} {
 		if login, _ := d.MasterLogin(c.host, c.port); login.Password != c.want {
-			t.Errorf("port %s of %s gets the password %q, want %q", c.port, c.host, login.Password, c.want)
+			t.Errorf("port %s of %s: got password %q, want %q", c.port, c.host, login.Password, c.want)
 		}
 	}
 }

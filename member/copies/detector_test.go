@@ -38,7 +38,7 @@ func TestDetectorFindsCopyOnMemberHost(t *testing.T) {
 
 		d := Detector{Self: 1, State: fsm.New(db, fatal, log)}
 		if got := d.listHosts()[2].copyAddr; got != tt.want {
-			t.Errorf("%s: the detector pings %q, want %q", tt.copy, got, tt.want)
+			t.Errorf("%s: detector pings %q, want %q", tt.copy, got, tt.want)
 		}
 		d.State.Close()
 		db.Close()

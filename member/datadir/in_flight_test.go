@@ -28,7 +28,7 @@ func TestMessagesInFlightAreReportedAfterCrash(t *testing.T) {
 		dir := t.TempDir()
 		c := exec.Command(os.Args[0], "-test.run=^TestMessagesInFlightAreReportedAfterCrash$")
 		c.Env = append(os.Environ(), "MAILRAFT_TEST_CRASH="+dir, "MAILRAFT_TEST_HOW="+how)
-		out, _ := c.CombinedOutput() // the process ends as it should in only one case
+		out, _ := c.CombinedOutput() // the process only exits cleanly in one case
 		report, err := OpenCrashReport(dir)
 		if err != nil {
 			t.Fatal(err)

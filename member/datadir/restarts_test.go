@@ -9,7 +9,7 @@ import (
 func TestRestartLoop(t *testing.T) {
 	const nothing = 0
 	for name, c := range map[string]struct {
-		inFlight []uint64 // the message that each process delivers when it ends
+		inFlight []uint64 // the message that each process is delivering when it dies
 		isKilled bool
 		runTime  time.Duration
 		want     bool
@@ -41,13 +41,13 @@ func TestRestartLoop(t *testing.T) {
 					_ = fl.Close()
 				}
 			}
-			fl, next := start(), start() // a process that delivers nothing does not end the loop
+			fl, next := start(), start() // a process that delivers nothing doesn't break the loop
 			if fl.InRestartLoop() != c.want || next.InRestartLoop() != c.want {
-				t.Errorf("%s: keeps restarting is not %v", name, c.want)
+				t.Errorf("%s: InRestartLoop() != %v", name, c.want)
 			}
 			time.Sleep(2 * stableUptime)
 			if fl.InRestartLoop() || start().InRestartLoop() {
-				t.Errorf("%s: the loop does not end", name)
+				t.Errorf("%s: restart loop wasn't cleared", name)
 			}
 		})
 	}
@@ -86,11 +86,11 @@ func TestFlappingIsDetectedWithoutDeliveries(t *testing.T) {
 			}
 			fl := start()
 			if fl.IsFlapping() != c.want {
-				t.Errorf("%s: ends early is not %v", name, c.want)
+				t.Errorf("%s: IsFlapping() != %v", name, c.want)
 			}
 			time.Sleep(2 * stableUptime)
 			if fl.IsFlapping() || start().IsFlapping() {
-				t.Errorf("%s: the warning does not end", name)
+				t.Errorf("%s: flapping wasn't cleared", name)
 			}
 		})
 	}
@@ -107,7 +107,7 @@ func TestRestartLoopCountsAsOneCrash(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := len(fl.PendingFaults()); got != want {
-				t.Errorf("after %d kills, %d messages are reported, want %d", kills, got, want)
+				t.Errorf("after %d kills, reported %d messages, want %d", kills, got, want)
 			}
 			fl.Track(messageID(1), 1)
 			fl.f.Close()

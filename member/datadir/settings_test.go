@@ -32,7 +32,7 @@ func TestSavedConfigurationRequiresSameDirectory(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		dir  string // line of the invalid file
-		want string // in the error; empty: the saved version is used
+		want string // substring of the error; empty if the saved version should be used
 	}{
 		"same directory":          {line(current), ""},
 		"same directory, slash":   {line(current + "/"), ""},

@@ -31,7 +31,7 @@ func TestVersionMismatchIsNotReportedAsCorruption(t *testing.T) {
 			}
 		}
 		if ExitCode(startErr) != 78 {
-			t.Errorf("layout %d: the member is restarted again and again", written)
+			t.Errorf("layout %d: exit code isn't 78, so the member would keep being restarted", written)
 		}
 	}
 }

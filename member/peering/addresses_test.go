@@ -38,7 +38,7 @@ func newSwappedAddresses(t *testing.T) *Addresses {
 		}
 		return nil, errors.New("connection refused")
 	}
-	t.Chdir(t.TempDir()) // for the file of addresses
+	t.Chdir(t.TempDir()) // for the address cache
 	self := &datadir.Identity{ID: 1, Addr: "b"}
 	return NewAddresses(self, settingsFunc(func() *tables.Settings { return state }), dial, nil, hclog.NewNullLogger())
 }
@@ -47,7 +47,7 @@ func TestDialFindsPeerAtOwnFormerAddress(t *testing.T) {
 	for _, addr := range []string{"a", "b"} {
 		c, err := newSwappedAddresses(t).Dial(t.Context(), mail.MemberID(2).Contact(addr), "")
 		if err != nil || identityOf(c).Member != 2 {
-			t.Errorf("member 2 was called at %s: got %v, %v", addr, c, err)
+			t.Errorf("dialing member 2 at %s: got %v, %v", addr, c, err)
 		}
 	}
 }
@@ -57,7 +57,7 @@ func TestAddressIsTakenUntilItsMemberAdvertisesAnother(t *testing.T) {
 	for claim, want := range map[string]bool{"": true, "b": true, "a": false} {
 		a.recordAdvertised(2, claim)
 		if got := a.isTaken("b"); got != want {
-			t.Errorf("member 2 has named %q: taken is %t, want %t", claim, got, want)
+			t.Errorf("member 2 advertised %q: isTaken = %t, want %t", claim, got, want)
 		}
 	}
 }

@@ -71,7 +71,7 @@ func TestOnePeerCannotStopAMajority(t *testing.T) {
 		p := peer{greeting: claims, theirDenial: maybeText(), ourDenial: maybeText(), waitReason: maybeText(), saysWeRolledBack: maybe(), isSuspect: maybe()}
 		id := mail.MemberID(1 + rng.IntN(6))
 		if got := decideCondition(self, map[mail.MemberID]peer{id: p}); got.kind != normal {
-			t.Fatalf("%+v believes member %v: %s\n%+v", self, id, got.reason, p)
+			t.Fatalf("%+v believed member %v: %s\n%+v", self, id, got.reason, p)
 		}
 	}
 }

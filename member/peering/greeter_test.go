@@ -111,10 +111,10 @@ func TestGreetingReadsFewOfManyUnappliedEntries(t *testing.T) {
 	g.Log = log
 	want := []tables.Term{{Term: 2, Begin: 3, Nonce: 20}, {Term: 4, Begin: 5004, Nonce: 40}}
 	if got := g.newGreeting().Unapplied; !slices.Equal(got, want) {
-		t.Errorf("the unapplied terms are %v, want %v", got, want)
+		t.Errorf("unapplied terms = %v, want %v", got, want)
 	}
 	if log.reads > 100 {
-		t.Errorf("the greeting has read %d entries", log.reads)
+		t.Errorf("greeting read %d entries, want at most 100", log.reads)
 	}
 }
 
@@ -139,7 +139,7 @@ func TestMemberVotesImmediatelyAfterQuickRestart(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := g.startupCheckPassed([]mail.MemberID{1, 2, 3}, g.started, greeting{}); got != want {
-			t.Errorf("down for %s: votes without an answer of another voter: %v, want %v", downFor, got, want)
+			t.Errorf("down for %s: may vote without hearing from another voter = %v, want %v", downFor, got, want)
 		}
 	}
 }
@@ -208,10 +208,10 @@ func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLifetime).Cert.Leaf}
 		recovered := greeting{Generation: 7, HasLease: true}
 		if g.finishHandshake(c, recovered, verdict{DenialReason: "it was recovered alone"}, verdict{DenialReason: "it was lost"}) == nil {
-			t.Fatal("a refused member may exchange messages")
+			t.Fatal("handshake with a denied member succeeded")
 		}
 		if got := decideCondition(localMember{id: 1, generation: 1}, g.peers).kind; got != want {
-			t.Errorf("with the present CA: %t; the condition is %d, want %d", signer == present, got, want)
+			t.Errorf("with the current CA %t: condition = %d, want %d", signer == present, got, want)
 		}
 	}
 }
@@ -294,7 +294,7 @@ func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {
 	denies := peer{greeting: greeting{HasLease: true}, theirDenial: "its history diverged at entry 9"}
 	c := decideCondition(localMember{id: 1, voters: []mail.MemberID{1, 2, 3}}, map[mail.MemberID]peer{2: denies, 3: denies})
 	if !strings.Contains(c.reason, "may have the newest mail") {
-		t.Errorf("the rejected member says %q", c.reason)
+		t.Errorf("got reason %q, want the warning about the newest mail", c.reason)
 	}
 }
 

@@ -95,14 +95,14 @@ func TestFailedSelfHealIsRetriedOnlyAfterAnHour(t *testing.T) {
 		id := newCorruptIdentity(t)
 		others := map[mail.MemberID]greeting{2: {HasLease: true}, 3: {HasLease: true}}
 		if !restartsWithin(t, time.Minute, id, others) {
-			t.Fatal("the member does not restart")
+			t.Fatal("member didn't restart")
 		}
 
 		if restartsWithin(t, 59*time.Minute, id, others) {
-			t.Error("the member restarts again within the hour")
+			t.Error("member restarted again within the hour")
 		}
 		if !restartsWithin(t, 2*time.Minute, id, others) {
-			t.Error("the member never tries again")
+			t.Error("member didn't try again after an hour")
 		}
 	})
 }

@@ -18,11 +18,11 @@ func TestLiveHeapIsCurrent(t *testing.T) {
 	g.memory.High = before + 32<<20
 	held := make([]byte, 64<<20)
 	if live := g.liveHeap(); live < g.memory.High {
-		t.Errorf("%d bytes are in use, high begins at %d", live, g.memory.High)
+		t.Errorf("liveHeap() = %d, want at least %d", live, g.memory.High)
 	}
 	runtime.KeepAlive(held)
 	held = nil
 	if live := g.liveHeap(); live >= g.memory.High {
-		t.Errorf("%d bytes count as in use although they are free", live)
+		t.Errorf("liveHeap() = %d, which includes freed memory", live)
 	}
 }

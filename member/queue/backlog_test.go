@@ -29,7 +29,7 @@ type scheduleBench struct {
 
 func newScheduleBench(t *testing.T) *scheduleBench {
 	b := &scheduleBench{Boundary: admintest.New(t)}
-	b.schedule = NewSchedule(admintest.M1, b, func([]mail.ID) { t.Error("messages must be rerouted") }, nil)
+	b.schedule = NewSchedule(admintest.M1, b, func([]mail.ID) { t.Error("unexpected request to reroute messages") }, nil)
 	return b
 }
 
@@ -130,7 +130,7 @@ func (b *scheduleBench) costOfMessage(t *testing.T) int {
 
 func TestDeadDomainsDoNotSlowOtherMail(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	const domains = 2000
@@ -147,17 +147,17 @@ func TestDeadDomainsDoNotSlowOtherMail(t *testing.T) {
 	}
 	b.query(deliver.Parked, false)
 	if cost := b.costOfMessage(t); cost > usual {
-		t.Errorf("%d reads while the domains wait for a slot, and %d before", cost, usual)
+		t.Errorf("got %d reads with domains waiting for a slot, want at most %d", cost, usual)
 	}
 	for attempt := range 2 {
 		jobs := b.query(1, attempt == 0)
 		if len(jobs) != domains {
-			t.Fatalf("attempt %d: %d jobs", attempt, len(jobs))
+			t.Fatalf("attempt %d: got %d jobs, want one per domain", attempt, len(jobs))
 		}
 		b.finish(mail.Deferred, jobs...)
 		b.query(1, false)
 		if cost := b.costOfMessage(t); cost > usual {
-			t.Errorf("%d reads while the domains wait for a retry, and %d before", cost, usual)
+			t.Errorf("got %d reads with domains waiting for a retry, want at most %d", cost, usual)
 		}
 		b.Pass(time.Hour)
 	}
@@ -180,7 +180,7 @@ func TestDeliveryPausesDuringSwitchover(t *testing.T) {
 			b.Must(command.KindDatabase, change)
 			jobs, next, _ := b.schedule.Due(b.Now, b.limits(0, false))
 			if len(jobs) != 0 {
-				t.Errorf("%d jobs during the switchover", len(jobs))
+				t.Errorf("got %d jobs during the switchover, want 0", len(jobs))
 			}
 			if next != b.Now.Add(wait) {
 				t.Errorf("the next query is at %v, want the deadline %v", next, b.Now.Add(wait))
@@ -204,7 +204,7 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 	}
 	waiting = append(waiting, b.accept(slow, "cy@example.test"))
 	if b.running = b.query(0, false); len(b.running) != deliver.MaxMailboxConcurrency {
-		t.Fatalf("%d deliveries to one mailbox", len(b.running))
+		t.Fatalf("got %d deliveries to one mailbox, want MaxMailboxConcurrency", len(b.running))
 	}
 	jobs := b.query(0, false)
 	if len(jobs) != 1 || len(jobs[0].Recipients) != 1 || jobs[0].Recipients[0].Address == slow {
@@ -213,7 +213,7 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 	b.finish(mail.Delivered, jobs...)
 	b.query(0, false)
 	if cost := b.costOfMessage(t); cost > usual {
-		t.Errorf("%d reads while the slow mailbox has a backlog, and %d before", cost, usual)
+		t.Errorf("got %d reads with a backlog for the slow mailbox, want at most %d", cost, usual)
 	}
 
 	var delivered []mail.ID
@@ -221,17 +221,17 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 		b.finish(mail.Delivered, b.running[0])
 		delivered = append(delivered, b.running[0].ID)
 		b.running, b.reads = b.running[1:], 0
-		b.query(0, false) // the deliverer may refuse a job, and must get it again
+		b.query(0, false) // the deliverer may not start a job, and must then get it again
 		b.running = append(b.running, b.query(0, false)...)
 		if b.reads > 3*usual || len(b.running) > deliver.MaxMailboxConcurrency {
-			t.Fatalf("%d reads, %d deliveries", b.reads, len(b.running))
+			t.Fatalf("too many reads (%d) or deliveries (%d)", b.reads, len(b.running))
 		}
 	}
 	if !slices.Equal(delivered, waiting) {
-		t.Errorf("%d of %d messages were delivered, or not in their order", len(delivered), len(waiting))
+		t.Errorf("deliveries are incomplete or out of order: got %d of %d messages", len(delivered), len(waiting))
 	}
 	if n := len(b.schedule.backlogs); n > 0 {
-		t.Errorf("%d destinations are remembered without mail", n)
+		t.Errorf("got %d backlogs with no mail queued, want 0", n)
 	}
 }
 
@@ -241,10 +241,10 @@ func TestSubaddressesShareTheirMailboxLimit(t *testing.T) {
 		b.accept(fmt.Sprintf("slow+%d@example.test", i))
 	}
 	if b.running = b.query(0, false); len(b.running) != deliver.MaxMailboxConcurrency {
-		t.Fatalf("%d deliveries to one mailbox", len(b.running))
+		t.Fatalf("got %d deliveries to one mailbox, want MaxMailboxConcurrency", len(b.running))
 	}
 	if jobs := b.query(0, false); len(jobs) > 0 {
-		t.Errorf("%d more deliveries to a busy mailbox", len(jobs))
+		t.Errorf("got %d more deliveries to a busy mailbox, want 0", len(jobs))
 	}
 }
 
@@ -283,7 +283,7 @@ func TestOtherMailDoesNotWaitForLists(t *testing.T) {
 	}
 	other := b.accept("cy@example.test")
 	if !slices.ContainsFunc(b.query(0, false), func(j deliver.Job) bool { return j.ID == other }) {
-		t.Error("a message waits for lists that have not reached its mailbox")
+		t.Error("message was held up by mailing list deliveries that haven't reached its mailbox")
 	}
 }
 

@@ -18,7 +18,7 @@ func TestCorruptLocalCopyIsNotBlamedOnMessage(t *testing.T) {
 	r := &checkedReader{ReadSeekCloser: corruptReader{}, handleCorruption: func(error) { refetched = true }}
 	_, err := r.Read(make([]byte, 1))
 	if !refetched {
-		t.Error("the content is not fetched again")
+		t.Error("content wasn't refetched")
 	}
 	if !errors.Is(err, replica.ErrDamaged) || errors.Is(err, deliver.ErrCorrupt) {
 		t.Errorf("%v", err)

@@ -29,7 +29,7 @@ func TestDeferralsAreReportedWhileMostMailIsDeferred(t *testing.T) {
 	} {
 		r.add(start.Add(step.after), step.err)
 		if got, refusesAll := r.diagnose(start.Add(step.after)); got != step.want || refusesAll {
-			t.Errorf("%s: %q, refuses all: %v; want %q", step.name, got, refusesAll, step.want)
+			t.Errorf("%s: got %q (defers all: %v), want %q", step.name, got, refusesAll, step.want)
 		}
 	}
 }
@@ -40,7 +40,7 @@ func TestEarlierSuccessDoesNotHideFailure(t *testing.T) {
 	expect := func(when string, want bool) {
 		t.Helper()
 		if reason, refusesAll := r.diagnose(now); refusesAll != want {
-			t.Errorf("%s: refuses all is %v: %q", when, refusesAll, reason)
+			t.Errorf("%s: defers all = %v, want the opposite; reason %q", when, refusesAll, reason)
 		}
 	}
 	for range 100 {
@@ -67,10 +67,10 @@ func TestConsecutiveDeferralsCountAsFailure(t *testing.T) {
 		r.add(now, errors.New("no space left on device"))
 	}
 	if _, refusesAll := r.diagnose(now.Add(3 * bucketDuration)); !refusesAll {
-		t.Error("the member counts as accepting")
+		t.Error("member isn't reported as deferring all mail")
 	}
 	r.add(now, nil)
 	if _, refusesAll := r.diagnose(now); refusesAll {
-		t.Error("the member counts as refusing after it has accepted a message")
+		t.Error("member is still reported as deferring all mail after accepting a message")
 	}
 }

@@ -24,14 +24,14 @@ func TestDrainedHolderIsTheLastResort(t *testing.T) {
 	h := NewHolders(1, state)
 	withDrained := []mail.MemberID{1, 2}
 	if !h.MeetsShadowRule(withDrained) {
-		t.Error("the copy of the drained member is not enough")
+		t.Error("MeetsShadowRule = false with a copy on the drained member, want true")
 	}
 	if h.Preferred(withDrained) {
-		t.Error("an upload does not wait for the member in service")
+		t.Error("upload wouldn't wait for the member that's in service")
 	}
 	state.settings.Members[2].Up = false
 	if !h.Preferred(withDrained) {
-		t.Error("an upload waits for a member that is down")
+		t.Error("upload would wait for a member that's down")
 	}
 }
 
@@ -63,14 +63,14 @@ func TestWitnessStandsInWhileTheShardHasNoShadowServer(t *testing.T) {
 			c.change(&state.settings)
 		}
 		if got := NewHolders(1, state).NeedsNoStandIn(c.voters); got != c.suffice {
-			t.Errorf("%s: they suffice: %t", name, got)
+			t.Errorf("%s: NeedsNoStandIn = %t, want the opposite", name, got)
 		}
 	}
 }
 
 func TestUploadDoesNotWaitForWitnessSite(t *testing.T) {
 	if !NewHolders(1, newPairWithWitness()).Preferred([]mail.MemberID{1, 2}) {
-		t.Error("an upload to both members of the shard waits for another site")
+		t.Error("upload to both members of the shard would wait for another site")
 	}
 }
 

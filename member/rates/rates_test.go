@@ -257,7 +257,7 @@ func TestLongPeriodsUseLargerSteps(t *testing.T) {
 				t.Errorf("%d minutes: %d values with step %s, want %d with %s", c.minutes, len(r.Accepted), r.Step.Std(), c.values, c.step)
 			}
 			if last := r.Accepted[len(r.Accepted)-1]; last != 2 {
-				t.Errorf("%d minutes: %v messages per second at last, want 2", c.minutes, last)
+				t.Errorf("%d minutes: last value is %v messages per second, want 2", c.minutes, last)
 			}
 		}
 	})
@@ -283,6 +283,6 @@ func TestLowTrafficIsCountedByHourOrDay(t *testing.T) {
 
 func TestRetentionMatchesAPIRange(t *testing.T) {
 	if tables.MailCountRetention != api.MaxRatesMinutes*time.Minute {
-		t.Errorf("the state keeps %s, and the API offers %d minutes", tables.MailCountRetention, api.MaxRatesMinutes)
+		t.Errorf("state retains %s, but the API offers %d minutes", tables.MailCountRetention, api.MaxRatesMinutes)
 	}
 }

@@ -92,7 +92,7 @@ func TestMarkIsProposedOnlyWhenItIsDue(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newTestMember(t)
 				if n := m.countMarks("1"); n != 1 {
-					t.Fatalf("a new member has proposed %d marks, want 1", n)
+					t.Fatalf("new member proposed %d marks, want 1", n)
 				}
 
 				c.happens(m)

@@ -57,7 +57,7 @@ func TestTrackingIsUnchangedAfterHoldTime(t *testing.T) {
 	m, _ := v.Message(takenOver)
 	v.Close()
 	if m.Primary == m1 {
-		t.Fatal("no other member has taken over the message")
+		t.Fatal("no other member took over the message")
 	}
 	b.Must(command.KindReport, command.Report{Member: m.Primary, Reports: []mail.AttemptResult{{ID: takenOver, Outcomes: []mail.Outcome{ok}}}})
 
@@ -66,7 +66,7 @@ func TestTrackingIsUnchangedAfterHoldTime(t *testing.T) {
 	for _, id := range ids {
 		before[id] = track(t, b, old, id)
 	}
-	for range 12 { // a shadow that was not acknowledged is kept for longer
+	for range 12 { // an unacknowledged shadow message is kept longer
 		follow(t, old)
 		b.Pass(12 * time.Hour)
 		b.Must(command.KindExpire, command.Limit{Rows: 100})
@@ -83,7 +83,7 @@ func TestTrackingIsUnchangedAfterHoldTime(t *testing.T) {
 		}
 		for _, tr := range []*Tracker{old, replaced} {
 			if after := track(t, b, tr, id); after != before[id] {
-				t.Errorf("member %s tracks after the hold time:\n%s\nbefore:\n%s", tr.Self, after, before[id])
+				t.Errorf("member %s has this history after the hold time:\n%s\nbefore:\n%s", tr.Self, after, before[id])
 			}
 		}
 	}

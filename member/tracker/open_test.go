@@ -11,7 +11,7 @@ func TestTrackingRecordsYieldDiskSpaceToMail(t *testing.T) {
 		"mail lacks more than it": {gb / 2, -gb, minSize},
 	} {
 		if got := SizeLimit(c.used, disk, c.spare); got != c.want {
-			t.Errorf("%s: %d bytes, expected %d", name, got, c.want)
+			t.Errorf("%s: %d bytes, want %d", name, got, c.want)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func TestRecordKeepsHistoryButNotContentOrHolders(t *testing.T) {
 	}
 	got, err := tables.DecodeMessage(r.ID, r.Body)
 	if want := sampleMessage(); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("the record has %+v (%v), expected %+v", got, err, want)
+		t.Errorf("the record has %+v (%v), want %+v", got, err, want)
 	}
 }
 

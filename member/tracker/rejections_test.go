@@ -63,7 +63,7 @@ func TestACrashLosesOnlyTheRejectionsOfTheLastMinute(t *testing.T) {
 			tr := openTracker(t, disk, b, 1)
 			resume := make(chan struct{})
 			tr.MaxSize = func(int64) int64 {
-				if isBusy { // blocks the loop of Run
+				if isBusy { // blocks Run's loop
 					<-resume
 				}
 				return 1 << 30
@@ -76,7 +76,7 @@ func TestACrashLosesOnlyTheRejectionsOfTheLastMinute(t *testing.T) {
 				synctest.Wait()
 				crashed := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
 				if recipients, _, _ := rejected(t, crashed, "192.0.2.1"); len(recipients) != i+1 {
-					t.Errorf("busy %t: after %d minutes, a crash leaves the recipients %q", isBusy, i+1, recipients)
+					t.Errorf("busy %t: a crash after %d minutes left recipients %q", isBusy, i+1, recipients)
 				}
 			}
 		})
@@ -90,13 +90,13 @@ func TestACleanStopLosesNoRejection(t *testing.T) {
 	stop := runTracker(t, tr)
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "anna@example.org"))
 	stop()
-	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "bob@example.org")) // a session can still end with one
+	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", "bob@example.org")) // a session can still end with a rejection
 	if err := tr.Close(); err != nil {
 		t.Fatal(err)
 	}
 	restarted := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
 	if recipients, _, _ := rejected(t, restarted, "192.0.2.1"); len(recipients) != 2 {
-		t.Errorf("the recipients are %q, expected both", recipients)
+		t.Errorf("recipients = %q, want both", recipients)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestACrashLosesNoFlushedClientOrRecipient(t *testing.T) {
 			want := (i-c)/clients + 1
 			recipients, records, attempts := rejected(t, tr, fmt.Sprint("192.0.2.", c))
 			if len(recipients) != want || records != 1 || attempts != want {
-				t.Fatalf("after crash %d, client %d has the recipients %q with %d attempts in %d records, expected %d in one record", i, c, recipients, attempts, records, want)
+				t.Fatalf("crash %d, client %d: got %q, %d attempts in %d records; want %d in 1", i, c, recipients, attempts, records, want)
 			}
 		}
 	}
@@ -144,7 +144,7 @@ func TestRepeatedAttemptsAreCountedOnceAMinute(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, records, attempts := rejected(t, tr, "192.0.2.1"); records != 1 || attempts != 7 {
-		t.Errorf("%d attempts in %d records, expected the 5 before the flush and the 2 after the crash in one", attempts, records)
+		t.Errorf("%d attempts in %d records, want the 5 before the flush and the 2 after the crash in one", attempts, records)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestFailingDiskDoesNotDelayReplies(t *testing.T) {
 					if d := time.Since(began); d > 0 {
 						t.Errorf("a reply was delayed by %s", d)
 					}
-					time.Sleep(flushInterval + time.Second) // the next reply is sent during or after a flush that fails
+					time.Sleep(flushInterval + time.Second) // the next reply is sent during or after a failing flush
 				}
 				isBroken.Store(false)
 				close(resume)
@@ -186,7 +186,7 @@ func TestFailingDiskDoesNotDelayReplies(t *testing.T) {
 				}
 				crashed := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
 				if got := search(t, crashed, api.Filter{Recipient: "anna@example.org"}); len(got) != 3 {
-					t.Errorf("the next flush has written %q, expected all three records", got)
+					t.Errorf("next flush wrote %q, want all three records", got)
 				}
 			})
 		})
@@ -195,12 +195,12 @@ func TestFailingDiskDoesNotDelayReplies(t *testing.T) {
 
 func TestRejectionFloodDoesNotEvictAcceptedMail(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	const clients, attemptsEach = 1000, 1000
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	tr.MaxSize = func(int64) int64 { return 4 << 20 } // less than five bytes for each attempt
+	tr.MaxSize = func(int64) int64 { return 4 << 20 } // less than five bytes per attempt
 	id := b.accept("anna@example.org", "")
 	b.deliver(id)
 	follow(t, tr)
@@ -222,7 +222,7 @@ func TestRejectionFloodDoesNotEvictAcceptedMail(t *testing.T) {
 		t.Error("the record of accepted mail is missing")
 	}
 	if _, records, attempts := rejected(t, tr, "2001:db8::5"); records > maxRejectedSenders+1 || attempts != attemptsEach {
-		t.Errorf("a client has %d attempts in %d records, expected %d in a few", attempts, records, attemptsEach)
+		t.Errorf("a client has %d attempts in %d records, want %d in a few", attempts, records, attemptsEach)
 	}
 }
 
@@ -236,11 +236,11 @@ func TestRejectedMailIsFoundByItsOwnSender(t *testing.T) {
 		tr.Reject(b.at.Time, x)
 	}
 	if got := search(t, tr, api.Filter{Sender: "s0@example.com"}); !slices.Equal(got, []string{"u0@example.org rejected"}) {
-		t.Errorf("the first sender has %q", got)
+		t.Errorf("search for the first sender found %q, want its rejection", got)
 	}
 	beyondLimit := fmt.Sprintf("u%d@example.org", maxRejectedSenders)
 	if got := search(t, tr, api.Filter{Recipient: beyondLimit}); len(got) != 1 {
-		t.Errorf("the recipient of a sender beyond the limit has %q", got)
+		t.Errorf("search for the recipient of a sender over the limit found %q, want one result", got)
 	}
 	if got := search(t, tr, api.Filter{Sender: "@example.com", Recipient: beyondLimit}); got != nil {
 		t.Errorf("found %q by a sender that was not recorded", got)
@@ -257,10 +257,10 @@ func TestFurtherRecipientsDoNotReplaceRecordedOnes(t *testing.T) {
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", all...))
 	got, _, attempts := rejected(t, tr, "192.0.2.1")
 	if want := append(slices.Clip(all[:maxRejectedRecipients]), ""); !slices.Equal(got, want) {
-		t.Errorf("the record has %q, expected %q", got, want)
+		t.Errorf("the record has %q, want %q", got, want)
 	}
 	if attempts != len(all) {
-		t.Errorf("%d attempts, expected %d", attempts, len(all))
+		t.Errorf("%d attempts, want %d", attempts, len(all))
 	}
 }
 
@@ -274,7 +274,7 @@ func TestASearchFindsTheLatestAttemptOfAClient(t *testing.T) {
 	}
 	for since, want := range map[mail.Time]int{last: 1, last + 1: 0} {
 		if got := search(t, tr, api.Filter{Recipient: "anna@example.org", Newer: api.MomentAt(since)}); len(got) != want {
-			t.Errorf("found %q since %s, expected %d records", got, since, want)
+			t.Errorf("found %q since %s, want %d records", got, since, want)
 		}
 	}
 }

@@ -60,13 +60,13 @@ func searchAll(t *testing.T, tr *Tracker, limit int) (found api.Tracked, ids []m
 
 func TestSearchMergesPartialRecordsUpToLimit(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	here, there := newBoundary(t), newBoundary(t)
 	tr, other := here.newTracker(1), there.newTracker(2)
 	stubPeerSearch(tr, other.HandleSearch)
-	long := strings.Repeat("a", 2000) + "@example.org" // so that a page does not fit into a reply
+	long := strings.Repeat("a", 2000) + "@example.org" // so that a page doesn't fit in a response
 	all := there.acceptBatch(300, long)
 	here.at = there.at
 	all = append(all, here.acceptBatch(600, "anna@example.org")...)
@@ -78,10 +78,10 @@ func TestSearchMergesPartialRecordsUpToLimit(t *testing.T) {
 	for _, limit := range []int{1, 700, len(all), math.MaxInt} {
 		found, ids := searchAll(t, tr, limit)
 		if want := all[:min(limit, len(all))]; !slices.Equal(ids, want) {
-			t.Errorf("limit %d: found %d messages, expected the newest %d in order", limit, len(ids), len(want))
+			t.Errorf("limit %d: found %d messages, want the newest %d in order", limit, len(ids), len(want))
 		}
 		if found.More != (limit < len(all)) {
-			t.Errorf("limit %d: more is %v", limit, found.More)
+			t.Errorf("limit %d: More = %v, want the opposite", limit, found.More)
 		}
 	}
 }
@@ -102,16 +102,16 @@ func TestSearchReportsMemberThatFailsAfterFirstPage(t *testing.T) {
 		t.Errorf("found %d of %d messages", len(ids), len(all))
 	}
 	if len(found.Unreachable) != 1 {
-		t.Errorf("unreachable: %q, expected one member", found.Unreachable)
+		t.Errorf("unreachable: %q, want one member", found.Unreachable)
 	}
 	if calls != 2 {
-		t.Errorf("the member was asked %d times, expected 2", calls)
+		t.Errorf("member was queried %d times, want 2", calls)
 	}
 }
 
 func TestSearchTruncatesOversizedResult(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	tr := newBoundary(t).newTracker(1)
@@ -123,10 +123,10 @@ func TestSearchTruncatesOversizedResult(t *testing.T) {
 	})
 	found, ids := searchAll(t, tr, math.MaxInt)
 	if most := maxResultBytes/maxResponseBytes + 1; len(ids) > most {
-		t.Errorf("found %d large messages, expected at most %d", len(ids), most)
+		t.Errorf("found %d large messages, want at most %d", len(ids), most)
 	}
 	if !found.More {
-		t.Error("the result does not say that there is more")
+		t.Error("More = false, want true")
 	}
 }
 
@@ -136,7 +136,7 @@ func TestRejectedMailIsFoundBeforeOlderMessagesWithoutARecord(t *testing.T) {
 	b.acceptBatch(3, "anna@example.org")
 	tr.Reject(b.at.Time+1, rejectionOf("192.0.2.9", "bob@example.org"))
 	if _, ids := searchAll(t, tr, 1); len(ids) != 1 || !isRejection(ids[0]) {
-		t.Errorf("found %v, expected the rejected mail", ids)
+		t.Errorf("found %v, want the rejected mail", ids)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestPaginationKeepsRecordsWithSameTimestamp(t *testing.T) {
 		seen[q.Before] = true
 	}
 	if len(seen) != want {
-		t.Errorf("found %d different messages, expected %d", len(seen), want)
+		t.Errorf("found %d different messages, want %d", len(seen), want)
 	}
 }
 
@@ -171,11 +171,11 @@ func TestASearchWaitsWhileTooManyAreRunning(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if _, err := tr.SearchAll(ctx, api.Filter{Limit: 1}); err == nil {
-		t.Error("one more search has run")
+		t.Error("search ran despite the concurrency limit")
 	}
 	<-tr.searches
 	searchAll(t, tr, 1)
 	if running := len(tr.searches); running != maxSearches-1 {
-		t.Errorf("%d searches count as running after one has ended", running)
+		t.Errorf("got %d running searches after one ended, want maxSearches-1", running)
 	}
 }

@@ -44,14 +44,14 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 			{api.Filter{Words: "anna@example.org @example.net"}, []string{anna}},
 			{api.Filter{Words: "anna@example.org @lieferant.test"}, nil},
 			{api.Filter{Words: "anna invoice"}, nil},
-			{api.Filter{Words: "DB1"}, nil}, // is in the record, but not in an address
+			{api.Filter{Words: "DB1"}, nil}, // appears in the record, but not in an address
 			{api.Filter{Words: "2@example.net"}, []string{anna}},
 			{api.Filter{Words: "請求書"}, []string{johanna}},
 			{api.Filter{Subject: "請求書 abc"}, []string{johanna}},
 			{api.Filter{Subject: "書請"}, nil},
 		} {
 			if got := search(t, tr, c.query); !slices.Equal(got, c.want) {
-				t.Errorf("%s, %q: found %q, expected %q", when, c.query.Words+c.query.Subject, got, c.want)
+				t.Errorf("%s, %q: found %q, want %q", when, c.query.Words+c.query.Subject, got, c.want)
 			}
 		}
 	}
@@ -108,13 +108,13 @@ func TestResubmittedMessageIsListedOnce(t *testing.T) {
 		"a recipient that got it later":  {api.Filter{Words: "moved"}, moved},
 		"a period without the first one": {api.Filter{Words: "anna", Newer: api.MomentAt(again.Time())}, again},
 	} {
-		c.query.Limit = 1 // so that the resubmissions are on other pages than the original
+		c.query.Limit = 1 // so that the resubmissions aren't on the same page as the original
 		found, err := tr.SearchAll(t.Context(), c.query)
 		if err != nil || len(found.Items) != 1 || found.Items[0].ID != c.want || found.More {
-			t.Fatalf("%s: found %+v (%v), expected only %s", name, found, err, c.want)
+			t.Fatalf("%s: found %+v (%v), want only %s", name, found, err, c.want)
 		}
 		if got := found.Items[0].Detail.Recipients[0].SentAgain; c.want == original && got != api.StatePending {
-			t.Errorf("the original says %q about its latest resubmission", got)
+			t.Errorf("original shows its latest resubmission as %q, want pending", got)
 		}
 	}
 }
@@ -135,10 +135,10 @@ func TestASearchMergesTheRecordsOfAllShards(t *testing.T) {
 	b.resubmit(foreign, "anna@example.org") // has no record yet, so both members find it in the state
 	found, ids := searchAll(t, tr, 10)
 	if want := []mail.ID{own, foreign}; !slices.Equal(ids, want) {
-		t.Errorf("found %v, expected %v", ids, want)
+		t.Errorf("found %v, want %v", ids, want)
 	}
 	if found.Since != foreign.Time() {
-		t.Errorf("the records begin at %s, expected the time of the other shard", found.Since)
+		t.Errorf("the records begin at %s, want the time of the other shard", found.Since)
 	}
 }
 
@@ -187,7 +187,7 @@ func TestSearchReportsTimeoutAndCanResume(t *testing.T) {
 			t.Fatal(err)
 		}
 		if round == 0 && !found.More {
-			t.Fatal("the search has not stopped")
+			t.Fatal("search didn't stop early")
 		}
 		if found.TimedOut != found.More {
 			t.Fatalf("timed out: %v, more: %v", found.TimedOut, found.More)
@@ -200,7 +200,7 @@ func TestSearchReportsTimeoutAndCanResume(t *testing.T) {
 		}
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("found %v, expected %v", got, want)
+		t.Errorf("found %v, want %v", got, want)
 	}
 }
 

@@ -32,15 +32,15 @@ func TestMemberRecordsItsShardOnceItKnowsIt(t *testing.T) {
 	tr.Shard = func() (tables.Shard, bool) { return otherShard, isKnown }
 	follow(t, tr)
 	if hasRecord(t, tr, own) {
-		t.Error("a member without a shard has recorded a message")
+		t.Error("member without a shard recorded a message")
 	}
 	isKnown = true
 	follow(t, tr)
 	if !hasRecord(t, tr, own) {
-		t.Error("the message of the own shard has no record")
+		t.Error("message in the member's own shard has no record")
 	}
 	if hasRecord(t, tr, foreign) {
-		t.Error("the message of another shard has a record")
+		t.Error("message in another shard has a record")
 	}
 }
 
@@ -58,7 +58,7 @@ func TestRecordsAreBackfilledOnlyWithinShard(t *testing.T) {
 		follow(t, tr)
 		tr.backfillGap(t.Context(), new(backfillProgress))
 		if got := hasRecord(t, tr, id); got != want {
-			t.Errorf("a member of shard %d has copied the record: %t", shard.Number(), got)
+			t.Errorf("member of shard %d: copied the record = %t, want the opposite", shard.Number(), got)
 		}
 	}
 }

@@ -42,6 +42,6 @@ func TestUntrustedNetworkHasDailyRecordQuota(t *testing.T) {
 
 	want := []string{"tomorrow@example.test pending", "other@example.test pending", "first@example.test delivered"}
 	if got := search(t, tr, api.Filter{}); !slices.Equal(got, want) {
-		t.Errorf("the records are %q, want %q", got, want)
+		t.Errorf("records = %q, want %q", got, want)
 	}
 }

@@ -130,7 +130,7 @@ func openTracker(t testing.TB, disk vfs.FS, state viewer, self mail.MemberID, ot
 	if err != nil {
 		t.Fatal(err)
 	}
-	tracker.sourceBudget, tracker.maxSearchDuration = time.Hour, time.Hour // a busy machine must not end a search
+	tracker.sourceBudget, tracker.maxSearchDuration = time.Hour, time.Hour // so that searches don't time out on a busy machine
 	t.Cleanup(func() { _ = tracker.Close() })
 	return tracker
 }
@@ -170,7 +170,7 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 		t.Helper()
 		for name, q := range queries {
 			if got := search(t, tr, q); !slices.Equal(got, []string{want}) {
-				t.Errorf("%s, by %s: found %q, expected %q", when, name, got, want)
+				t.Errorf("%s, by %s: found %q, want %q", when, name, got, want)
 			}
 		}
 	}
@@ -183,14 +183,14 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	b.expire(id)
 	check("expired", "anna@example.org delivered")
 	if got := search(t, tr, api.Filter{Sender: "@example.net"}); !slices.Equal(got, []string{"bob@example.org pending", "anna@example.org delivered"}) {
-		t.Errorf("messages of the sender: %q, expected the newest first", got)
+		t.Errorf("search by sender found %q, want newest first", got)
 	}
 	patterns := api.Filter{Address: "B*@*.org", Sender: "*.net", States: []api.State{"failed", "pending"}}
 	if got := search(t, tr, patterns); !slices.Equal(got, []string{"bob@example.org pending"}) {
 		t.Errorf("patterns and several states: %q", got)
 	}
 	if got := search(t, tr, api.Filter{MinSize: 1 << 30}); got != nil {
-		t.Errorf("found %q with a size that they do not have", got)
+		t.Errorf("search by size found %q, want nothing", got)
 	}
 	if got := search(t, tr, api.Filter{Recipient: "an*"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
 		t.Errorf("pattern for a recipient: %q", got)
@@ -199,7 +199,7 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 		t.Errorf("pending messages: %q", got)
 	}
 	if got := search(t, tr, api.Filter{States: []api.State{"delivered"}, Recipient: "bob@example.org"}); got != nil {
-		t.Errorf("found %q with a result that it does not have", got)
+		t.Errorf("search for an outcome that the recipient doesn't have found %q, want nothing", got)
 	}
 }
 
@@ -220,7 +220,7 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 	})
 	follow(t, tr)
 	if got := search(t, tr, api.Filter{Recipient: "anna@example.org", States: []api.State{"delivered"}}); len(got) != 1 {
-		t.Errorf("found %q, expected the message with one delivered and one pending recipient", got)
+		t.Errorf("found %q, want the message with one delivered and one pending recipient", got)
 	}
 }
 
@@ -235,7 +235,7 @@ func TestAliasIsFoundWithoutItsOwnRecipient(t *testing.T) {
 	})
 	follow(t, tr)
 	if got := search(t, tr, api.Filter{Recipient: "alias@example.org"}); len(got) != 1 {
-		t.Errorf("found %q, expected the message to the alias and its mailbox", got)
+		t.Errorf("found %q, want the message to the alias and its mailbox", got)
 	}
 }
 
@@ -308,7 +308,7 @@ func TestAMessageWithManyOutcomesIsReadOnce(t *testing.T) {
 	}
 	follow(t, tr)
 	if counted.reads != 1 {
-		t.Errorf("the message was read %d times", counted.reads)
+		t.Errorf("message was read %d times, want 1", counted.reads)
 	}
 	if got := search(t, tr, api.Filter{Recipient: "u19@example.org"}); len(got) != 1 {
 		t.Errorf("a search for its last recipient found %q", got)
@@ -403,14 +403,14 @@ func TestNewMemberBackfillsRecords(t *testing.T) {
 	fresh := b.newTracker(2, old)
 	follow(t, fresh)
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered"}) {
-		t.Errorf("before copying, it found %q", got)
+		t.Errorf("before the backfill, found %q, want only bob's message", got)
 	}
 	fresh.backfillGap(t.Context(), &backfillProgress{})
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
-		t.Errorf("after copying, it found %q", got)
+		t.Errorf("after the backfill, found %q, want both messages", got)
 	}
 	if b, err := old.HandleCopy(t.Context(), pki.Identity{}, mustEncode(t, copyRequest{gap{BeforeID: mail.NewID(b.at.Time.Add(time.Hour), 0, 0)}})); err != nil || len(b) == 0 {
-		t.Errorf("a member does not return its records: %v", err)
+		t.Errorf("member didn't return its records: %v", err)
 	}
 }
 
@@ -447,15 +447,15 @@ func TestNewMemberBackfillsRecordsThatOnePeerTrimmed(t *testing.T) {
 	var c backfillProgress
 	fresh.backfillGap(t.Context(), &c)
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "late@example.org delivered"}) {
-		t.Errorf("from the member with the small disk, it has copied %q", got)
+		t.Errorf("after backfilling from the member with the small disk, found %q, want two messages", got)
 	}
 	isLargeDown = false
 	fresh.backfillGap(t.Context(), &c)
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered", "late@example.org delivered"}) {
-		t.Errorf("from both members, it has copied %q", got)
+		t.Errorf("after backfilling from both members, found %q, want three messages", got)
 	}
 	if missing := fresh.pos.Gap; missing != (gap{}) {
-		t.Errorf("it still asks for %+v", missing)
+		t.Errorf("gap is still open: %+v", missing)
 	}
 }
 
@@ -475,7 +475,7 @@ func TestMemberDetectsMissingRecordsAfterCatchingUp(t *testing.T) {
 		follow(t, lagging)
 		lagging.backfillGap(t.Context(), &backfillProgress{})
 		if got, want := search(t, lagging, api.Filter{}), search(t, old, api.Filter{}); !slices.Equal(got, want) {
-			t.Errorf("after %s, it has the records %q, expected %q", away, got, want)
+			t.Errorf("after %s, got records %q, want %q", away, got, want)
 		}
 	}
 }
@@ -501,7 +501,7 @@ func TestMemberBackfillsOutcomeOfLongSuspendedMail(t *testing.T) {
 	follow(t, returning)
 	returning.backfillGap(t.Context(), &backfillProgress{})
 	if got := search(t, returning, api.Filter{}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
-		t.Errorf("after its return, it found %q", got)
+		t.Errorf("after the member returned, found %q, want anna's delivery", got)
 	}
 }
 
@@ -519,7 +519,7 @@ func TestRecordsAreDeletedWithinADayAfterTheirHoldTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := search(t, tr, api.Filter{}); len(got) != c.records {
-			t.Errorf("after %d days, it found %q", c.days, got)
+			t.Errorf("after %d days, found the wrong number of records: %q", c.days, got)
 		}
 	}
 }
@@ -553,7 +553,7 @@ func TestSearchHidesUntrackedSubjects(t *testing.T) {
 	follow(t, tr)
 	b.accept("carl@example.org", "secret")
 	if got := search(t, tr, api.Filter{Subject: "secret"}); len(got) != 3 {
-		t.Errorf("with subjects, it found %q", got)
+		t.Errorf("with subjects tracked, found %q, want three messages", got)
 	}
 	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-subjects", "false") })
 	if got := search(t, tr, api.Filter{Subject: "secret"}); got != nil {
@@ -592,7 +592,7 @@ func TestRecordIncludesDSN(t *testing.T) {
 	page, err := tr.Search(t.Context(), api.Filter{Recipient: "anna@example.org", Limit: 1})
 	found := page.Messages
 	if err != nil || len(found) != 1 || len(found[0].Events) != 1 || found[0].Events[0].Text != notice.String() {
-		t.Errorf("found %+v, expected one message with the notice %s (%v)", found, notice, err)
+		t.Errorf("found %+v, want one message with the notice %s (%v)", found, notice, err)
 	}
 }
 
@@ -611,7 +611,7 @@ func TestCorruptRecordsAreRestoredFromPeers(t *testing.T) {
 
 	damaged.Store = corruptStore(t, damaged.Store)
 	if _, err := damaged.Search(t.Context(), api.Filter{Limit: 10}); err == nil {
-		t.Fatal("a search does not notice the damage")
+		t.Fatal("search succeeded on a corrupt store")
 	}
 	if err := damaged.resetIfCorrupt(); err != nil {
 		t.Fatal(err)
@@ -620,7 +620,7 @@ func TestCorruptRecordsAreRestoredFromPeers(t *testing.T) {
 	damaged.backfillGap(t.Context(), &backfillProgress{})
 	want := []string{" rejected", "bob@example.org pending", "anna@example.org delivered"}
 	if got := search(t, damaged, api.Filter{}); !slices.Equal(got, want) {
-		t.Errorf("after the repair, it found %q, expected %q", got, want)
+		t.Errorf("after the repair, found %q, want %q", got, want)
 	}
 }
 
