@@ -12,9 +12,8 @@ import (
 )
 
 // Config is a frontend's TOML configuration. It only says where to listen and
-// which members (the mailraft servers in the cluster) to forward to. TLS,
-// users, filters and all other mail policy are configured on the members
-// instead.
+// which members to forward to. TLS, users, filters and all other mail policy
+// are configured on the members instead.
 type Config struct {
 	Site        string `toml:"site"`         // members with the same site are preferred
 	MaxSessions int    `toml:"sessions-max"` // total across all listeners

@@ -117,7 +117,6 @@ func (f *Frontend) acceptClients(p *port) {
 // client if a session limit has been reached or no member is available.
 func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
 	defer client.Close()
-	// For the session limits, one IPv4 address or IPv6 /48 counts as one client.
 	network := clientNetwork(client)
 	rejection := f.sessions.acquire(network, f.cfg.MaxSessions)
 	if rejection == nil {
