@@ -99,7 +99,7 @@ func await(t *testing.T, what string, isDone func() bool) {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	t.Fatalf("waited in vain until %s", what)
+	t.Fatalf("timed out waiting until %s", what)
 }
 
 // connect dials p from 127.0.0.host, and returns the connection and the first
@@ -134,7 +134,7 @@ func TestSessionPassesUnchangedAndSurvivesAReload(t *testing.T) {
 	io.WriteString(conn, sent)
 	conn.CloseWrite()
 	if got, err := io.ReadAll(conn); err != nil || string(got) != sent {
-		t.Errorf("%d of %d bytes came back: %v", len(got), len(sent), err)
+		t.Errorf("echoed %d of %d bytes: %v", len(got), len(sent), err)
 	}
 	await(t, "the session is no longer counted", func() bool { return f.sessions.count() == 0 })
 }
@@ -154,7 +154,7 @@ func TestClientGetsTheNearestReadyMember(t *testing.T) {
 	}
 	expect(f.ports[0], "220 near")
 	if w := getHealth(f, "/readyz"); w.Code != http.StatusOK {
-		t.Errorf("/readyz answers %d", w.Code)
+		t.Errorf("/readyz returned %d, want 200", w.Code)
 	}
 	near.isDrained.Store(true)
 	expect(f.ports[0], "220 far")
@@ -163,7 +163,7 @@ func TestClientGetsTheNearestReadyMember(t *testing.T) {
 	expect(f.ports[1], "")
 	await(t, "/readyz fails", func() bool { return getHealth(f, "/readyz").Code == http.StatusServiceUnavailable })
 	if got := getHealth(f, "/metrics").Body.String(); !strings.Contains(got, `mailraft_frontend_refused_total{listener="127.0.0.1:0"} 3`) {
-		t.Errorf("the metrics do not count the refusals:\n%s", got)
+		t.Errorf("metrics didn't count the rejected clients:\n%s", got)
 	}
 	near.listener.Close()
 	near.isDrained.Store(false)
@@ -222,7 +222,7 @@ func TestRejectedProxyHeaderIsReported(t *testing.T) {
 	}
 
 	if w := awaitHealth("/readyz", "no member is accepting mail"); w.Code != http.StatusServiceUnavailable {
-		t.Errorf("/readyz answers %d", w.Code)
+		t.Errorf("/readyz returned %d, want 503", w.Code)
 	}
 	awaitHealth("/readyz", "proxy-from")
 	awaitHealth("/metrics", fmt.Sprintf(`mailraft_frontend_header_refused{listener="127.0.0.1:0",member=%q} 1`, m.SMTP))
@@ -232,16 +232,17 @@ func TestUntrustedClientCannotMakeMemberLookUnhealthy(t *testing.T) {
 	m := startMember(t, "near")
 	f := startFrontend(t, m)
 
-	// A client can get the refusal by sending a header of its own, and can fill the member with connections.
+	// A client can trigger the rejection by sending its own header, and can use up
+	// the member's connections.
 	conn, _ := connect(t, f.ports[0], 1)
-	fmt.Fprintf(conn, "%s\r\n", reply.ProxyUnlisted.Reply().String()) // the member sends it back
+	fmt.Fprintf(conn, "%s\r\n", reply.ProxyUnlisted.Reply().String()) // the member echoes it
 	conn.CloseWrite()
 	io.ReadAll(conn)
 	m.refusal.Store(reply.Busy.Reply().String())
 	pollAll(f)
 
 	if w := getHealth(f, "/readyz"); w.Code != http.StatusOK {
-		t.Errorf("/readyz answers %d: %s", w.Code, w.Body)
+		t.Errorf("/readyz returned %d, want 200: %s", w.Code, w.Body)
 	}
 }
 
@@ -255,7 +256,7 @@ func TestOneClientCannotUseUpTheSessions(t *testing.T) {
 		}
 	}
 	if _, got := connect(t, f.ports[0], 99); got != reply.Busy.Reply().String() {
-		t.Errorf("a client above sessions-max got %q", got)
+		t.Errorf("client over sessions-max got %q, want the busy reply", got)
 	}
 }
 
@@ -302,7 +303,7 @@ func TestUnreachableSMTPPortIsNotReady(t *testing.T) {
 	m.listener.Close()
 
 	if _, got := connect(t, f.ports[0], 1); got != reply.NoMember.Reply().String() {
-		t.Fatalf("the client got %q", got)
+		t.Fatalf("client got %q, want the no-member reply", got)
 	}
 	await(t, "/readyz fails", func() bool {
 		pollAll(f)
