@@ -22,10 +22,8 @@ import (
 )
 
 // activateCopy handles an administrator's request to make a copy of a mailbox
-// database the active one, which serves its users and receives their mail. The
-// copy may be missing recent mail, so the activation also creates a resubmit
-// request. This delivers the mail again from the Safety Net, where members
-// retain messages after delivery.
+// database the active one. The copy may be missing recent mail, so the
+// activation also creates a resubmit request.
 //
 // Naming the copy that's already active can instead be a designation. Suppose
 // that a reboot has moved users from copy a to copy b, and they're due to be
@@ -64,17 +62,15 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 // the resubmit request. The response is only a prediction, since the state
 // machine repeats the calculation when it applies the command.
 //
-// In the response, DataThrough is the time up to which the copy has all mail.
-// It comes from req.DataThrough or, if that's zero, from the replication
-// service's reports. Mail delivered from Start up to, but not including, End is
-// resubmitted. Start is normally somewhat earlier than DataThrough, to leave a
-// safety margin.
+// The response's DataThrough comes from req.DataThrough or, if that's zero,
+// from the replication service's reports. Mail delivered from Start up to, but
+// not including, End is resubmitted. Start is normally somewhat earlier than
+// DataThrough, to leave a safety margin.
 //
 // The command works like a compare-and-swap. It names the active copy and the
-// database's activation number, which increases with every activation, so the
-// state machine rejects it if another failover happens first. A client can set
-// req.From and req.FromActivation to the values that it last saw. They default
-// to the current ones.
+// database's activation number, so the state machine rejects it if another
+// failover happens first. A client can set req.From and req.FromActivation to
+// the values that it last saw. They default to the current ones.
 func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, activate command.Activate, err error) {
 	d, err := c.requestedDatabase()
 	if err != nil {
@@ -172,7 +168,6 @@ func activationWarnings(v *tables.View, d tables.Database, c api.Copy, start fai
 		warnings = append(warnings, "copy "+c.Name+" is stale: "+r.Describe(now))
 	}
 
-	// Exceptions are mailboxes that are further behind than the rest of the copy.
 	switch x := d.ReplicationOf(c.Name).Exceptions; {
 	case start.HasExpiredException:
 		warnings = append(warnings, loss+api.DescribeExceptions(x))

@@ -20,11 +20,6 @@ import (
 // split them into Raft log entries (addSteps). The checks see the
 // domains as they will be after d.domainChanges, which is part of the same
 // plan.
-//
-// d.fail records an error and lets planning continue, so that all errors are
-// reported together, but the plan is rejected before addSteps runs. The
-// same goes for a harmful change reported with d.requireForce, unless the
-// request has --force (d.force).
 
 // addressChange is a planned addition, update or removal of a mailbox or group,
 // or of a domain, in which case only item, size and appendTo are set. If an
@@ -39,9 +34,9 @@ type addressChange struct {
 	appendTo func(*command.Directory)
 }
 
-// putMailbox plans to add or update a mailbox on behalf of an administrator.
-// KeepSources carries over the record of which address lists it was imported
-// from, if any. Imports of those lists use importMailbox instead.
+// putMailbox plans to add or update a mailbox on behalf of an administrator. It
+// keeps the mailbox's sources. Imports of address lists use importMailbox
+// instead.
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
 	old, ok := d.existingMailbox(x.Address)
 	origin := old
@@ -54,10 +49,7 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 }
 
 // writeMailbox plans to store next, replacing old if it exists. Both have the
-// same address. It reports whether anything changes, which checkChange decides
-// by comparing the item's From and To. checkChange also fails the plan if next
-// is invalid, its database doesn't exist, or the request is "add" when it
-// should be "set" or vice versa.
+// same address. It reports whether anything changes.
 func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{

@@ -23,7 +23,7 @@ import (
 //
 // A host that hasn't completed one step when the next begins is locked out, so
 // we don't advance until all members are ready, unless the administrator uses
-// --now. A CA is identified by its pin, which is a hash of its public key.
+// --now.
 
 // showCA describes the CA and, during a rotation, which members aren't ready
 // for the next step.
@@ -122,7 +122,6 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 		client.Name = name
 		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", client.Name)
 		p.warnf(theftWarning)
-	// Unlike the restricted roles, RoleClient has full administrative rights.
 	case req.Stolen && client.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}

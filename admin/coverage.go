@@ -12,20 +12,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// describeCoverage reports how well the Safety Net would cover a failover. The
-// Safety Net retains delivered mail for a period called the hold time, so that
-// it can be resubmitted (delivered again) to a database copy that's missing it.
-//
-// For each database, describeCoverage returns the amount of mail retained and
-// how much of it would be resubmitted to each passive copy if that copy were
-// activated now. If the URL has the query parameter disk=true, it also measures
-// disk usage.
+// describeCoverage reports how well the Safety Net would cover a failover. For
+// each database, it returns the amount of mail retained and how much of it
+// would be resubmitted to each passive copy if that copy were activated now. If
+// the URL has the query parameter disk=true, it also measures disk usage.
 func describeCoverage(c *call) (api.CoverageList, error) {
 	sums := c.State.Coverage()
 	list := api.CoverageList{
 		AsOf:     c.asOf,
 		HoldTime: mail.FormatDuration(c.view.Params().SafetyNetHoldTime),
-		// Gaps are periods whose mail a member lost along with its disk.
 		Gaps:     view.LostDiskGaps(c.view),
 		Counting: !sums.Complete(),
 		Items:    []api.Coverage{},

@@ -14,13 +14,7 @@ import (
 )
 
 // This file handles requests to show and configure mailbox databases and their
-// copies. A database is a group of mailboxes that fail over together. It has
-// two settings of its own, which a request leaves unchanged if they're nil.
-// Verify makes members ask the mailbox server whether a recipient exists, and
-// TestMailbox receives a test message when a copy seems unable to store mail.
-//
-// An administrator can also suspend automatic activation, which stops the
-// leader from failing over when the active copy goes down.
+// copies.
 
 func lookupDatabase(v *tables.View, name string) (api.Database, bool) {
 	d, ok := v.Database(name)
@@ -225,8 +219,8 @@ func formatCopy(d tables.Database, name string) string {
 // warnFullResubmit warns about any of the given copies whose data-through time
 // is unknown. Failing over to such a copy would redeliver all of the database's
 // mail in the Safety Net, giving users duplicates. There's no warning for a
-// copy that's active or live (continuously replicated), or if mailraft can tell
-// which messages the copy already has.
+// copy that's active or live, or if mailraft can tell which messages the copy
+// already has.
 func (p *plan) warnFullResubmit(d tables.Database, copies ...api.Copy) {
 	doc := view.Database(p.view, d)
 	for _, c := range copies {

@@ -11,9 +11,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file handles read-only requests for the directory: the domains,
-// mailboxes, groups and next hops that determine which recipients are accepted
-// and where their mail goes. See directoryplan.go for changes.
+// This file handles read-only requests for the directory. See directoryplan.go
+// for changes.
 
 // lookupDomain returns a domain as it was configured, without the settings that
 // it inherits from its database.

@@ -16,9 +16,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// planDirectory plans a change to the directory, which determines which
-// recipients are accepted and where their mail goes. Mistakes here cause
-// bounces, so it validates the whole request before changing anything.
+// planDirectory plans a change to the directory. Mistakes here cause bounces,
+// so it validates the whole request before changing anything.
 func planDirectory(p *plan, req api.DirectoryRequest) error {
 	switch req.Mode {
 	case "", ops.Add, ops.Set:
@@ -30,8 +29,6 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	d.addNextHops(req.NextHops, req.Remove)
 	d.addDomains(req.Domains, req.Remove)
 	for _, m := range req.Mailboxes {
-		// completeMailbox fills in the database, or records a problem and
-		// returns false.
 		if m, ok := d.completeMailbox(m); ok {
 			d.putMailbox(m)
 		}
@@ -155,13 +152,11 @@ func (d *directoryPlan) changedDomains() map[string]bool {
 	return changed
 }
 
-// warnWithoutRoute warns if domains includes an accepted domain (one with local
-// mailboxes) but there's no route for sending bounces to external senders.
-// Bounces go to notice-next-hop if that parameter is set. Otherwise they follow
-// the default route, the domain named "*", which only reaches external senders
-// if it relays to a next hop.
+// warnWithoutRoute warns if domains includes an accepted domain but there's no
+// route for sending bounces to external senders. Bounces go to notice-next-hop
+// if that parameter is set. Otherwise they follow the default route, the domain
+// named "*", which only reaches external senders if it relays to a next hop.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
-	// DomainsAfter returns a lookup function that reflects the planned changes.
 	defaultRoute, exists := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	switch {

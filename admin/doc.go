@@ -48,13 +48,8 @@
 //
 // # Terms
 //
-//   - A mailbox database has an active copy, which receives mail, and passive
-//     copies. A copy's data-through time is the time up to which it's known to
-//     have all mail. A live copy is replicated continuously, so it's assumed to
-//     be in sync whenever it's healthy.
-//   - The Safety Net is delivered mail that members retain for the hold time.
-//     After another copy is activated, a resubmit request delivers again
-//     whatever that copy may be missing.
+// See docs/reference/glossary.md for the general terms.
+//
 //   - The directory holds the domains, mailboxes, groups and next hops. They're
 //     looked up by key, the normalized form of a name. A group has versions, so
 //     that an expansion in progress isn't affected by changes.
@@ -83,9 +78,7 @@ type State interface {
 	// Changed returns a channel that is closed when the next log entry is applied.
 	Changed() <-chan struct{}
 	// Coverage returns running totals of the number and size of deliveries in
-	// the Safety Net, by database and hour. The Safety Net is the delivered
-	// mail that members retain so that they can deliver it again after a
-	// failover.
+	// the Safety Net, by database and hour.
 	Coverage() *coverage.Sums
 }
 
@@ -151,7 +144,6 @@ type CA interface {
 // Backup creates backups of the cluster.
 type Backup interface {
 	// Save writes a backup of this member's state and the cluster's mail to w.
-	// If the cluster has multiple shards (groups of members that each store
-	// part of the mail), the backup excludes the Safety Net.
+	// If the cluster has multiple shards, the backup excludes the Safety Net.
 	Save(ctx context.Context, w io.Writer) error
 }

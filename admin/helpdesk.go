@@ -10,8 +10,8 @@ import (
 
 // This file restricts the API for the helpdesk role. Helpdesk staff can search
 // for mail, retry deliveries and create a resubmit request that redelivers a
-// mailbox's own mail to it from the Safety Net, where delivered mail is
-// retained. They can't read messages or change their recipients.
+// mailbox's own mail to it from the Safety Net. They can't read messages or
+// change their recipients.
 //
 // Both routes and resubmit request fields are allowlisted, so new ones are
 // rejected until they're added here.

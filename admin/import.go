@@ -18,11 +18,10 @@ import (
 // importDirectory imports parameters, databases, next hops, domains, mailboxes
 // and groups from a document.
 //
-// If req.Source is set, the document is an address list from another system,
-// such as a Postfix table, and the source is the list's name. Such an import
-// usually runs unattended from a timer, where nobody would see an error. If one
-// fails, we store the reason, and "mailraft check" reports it until an import
-// from that source succeeds.
+// If req.Source is set, the document is an address list from another system.
+// Such an import usually runs unattended from a timer, where nobody would see
+// an error. If one fails, we store the reason, and "mailraft check" reports it
+// until an import from that source succeeds.
 func importDirectory(c *call, req api.ImportRequest) (change api.Change, err error) {
 	if err := c.openCaughtUpView(); err != nil {
 		return change, err
@@ -109,10 +108,9 @@ func planImport(p *plan, req api.ImportRequest) error {
 		return err
 	}
 	// The parameters are planned separately because their place in p varies. A
-	// database copy can be deliberately kept behind by a replay lag, which must
-	// never exceed the Safety Net's hold time. So if the import raises the hold
-	// time, set the parameters before changing the copies. If it lowers the
-	// hold time, set them last.
+	// copy's replay lag must never exceed the Safety Net's hold time. So if the
+	// import raises the hold time, set the parameters before changing the
+	// copies. If it lowers the hold time, set them last.
 	if !shortensHoldTime {
 		p.extend(parameterPlan)
 	}
@@ -145,9 +143,6 @@ func planImport(p *plan, req api.ImportRequest) error {
 		d.importAddresses(supported, req.Source)
 	}
 
-	// d collects the domain and address changes, along with any problems, such
-	// as a change that needs "force". finishPlan either returns the problems
-	// together or adds the collected changes to p as steps.
 	if err := d.finishPlan(); err != nil {
 		return err
 	}

@@ -40,8 +40,7 @@ const (
 )
 
 // guardImport requires "force" if the import removes or moves too many
-// addresses. It must run after checkAddresses, which sets d.removedKeys to the
-// keys of the addresses that will no longer exist.
+// addresses. It must run after checkAddresses, which sets d.removedKeys.
 func (d *directoryPlan) guardImport() {
 	if len(d.problems) > 0 {
 		return // already rejected, and invalid objects can't be resolved
@@ -94,7 +93,6 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 	// A settings file manages the objects it lists and all manually created
 	// ones. d.addressChanges has an entry for each mailbox or group that it
 	// lists or removes, and c.before holds that object's current address keys.
-	// A group is manual if it wasn't imported from any address list.
 	own := map[string]bool{}
 	for _, c := range d.addressChanges {
 		for _, key := range c.before {

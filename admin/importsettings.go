@@ -15,8 +15,6 @@ import (
 
 // This file handles importing a settings document, which administrators
 // typically export once, keep in version control, and import after each edit.
-// The import is built up in a directoryPlan, a plan that also collects changes
-// to the directory.
 //
 // The document may predate the last failover, so an import only changes
 // settings. It never selects the active copy, resumes automatic failover or
@@ -35,8 +33,8 @@ type surplus struct {
 //
 // If the document omits a list (nil), all objects of that kind are kept,
 // whereas an empty list makes them all surplus. Addresses that were imported
-// from another system's address list (a source) are kept too. If req is itself
-// an import from a source, there's no surplus.
+// from a source are kept too. If req is itself an import from a source, there's
+// no surplus.
 func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	if req.Source != "" {
 		return s
@@ -187,11 +185,11 @@ func (d *directoryPlan) importDatabaseCommand(x api.DocumentDatabase, extra surp
 	for _, c := range x.Copies {
 		c.DataThrough = 0 // keeps the stored time, except that a passive copy with a new address starts with none
 
-		// Don't trust a file's claim that a copy is live (continuously
-		// replicated), which would make us assume that it's in sync whenever
-		// it's healthy. The server may be new to us, or its replication may
-		// have broken since the export. The exception is a new database, which
-		// has no mail that the copy could be missing.
+		// Don't trust a file's claim that a copy is live, which would make us
+		// assume that it's in sync whenever it's healthy. The server may be new
+		// to us, or its replication may have broken since the export. The
+		// exception is a new database, which has no mail that the copy could be
+		// missing.
 		old := current.Copy(c.Name)
 		wasLive := old != nil && old.Live && old.Addr == c.Addr
 		if c.Live && exists && !wasLive {

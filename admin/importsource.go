@@ -19,10 +19,9 @@ import (
 // guardImport).
 //
 // Each mailbox and group records the sources that added it, so that an import
-// can remove its own stale entries without touching anyone else's. A manual
-// one, created by an administrator, has no sources. If an import adds aliases
-// to a manual mailbox, Sources lists that import and an unnamed source that
-// stands for the administrator. SourceNames omits the unnamed one.
+// can remove its own stale entries without touching anyone else's. A manual one
+// has no sources. If an import adds aliases to a manual mailbox, Sources lists
+// that import and an unnamed source that stands for the administrator.
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	// docObjects identifies mailboxes only by their main addresses, whereas
 	// docAddresses also includes their aliases.

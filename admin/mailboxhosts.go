@@ -15,9 +15,7 @@ import (
 )
 
 // hostPlan plans maintenance of a mailbox server by acting on every database
-// copy on that host. Each database has one active copy, which serves its users,
-// so moving a database means activating another of its copies. An administrator
-// can request these operations:
+// copy on that host. An administrator can request these operations:
 //
 //   - ops.Vacate moves the active databases to other hosts, and suspends
 //     automatic failover to this one.
@@ -29,9 +27,7 @@ import (
 // also makes an activation add the outgoing copy to the database's Vacated
 // list.
 //
-// A rebooting server requests the other operations itself; see reboot.go. It
-// announces itself with ops.Shutdown and ops.Boot, moves its databases away
-// with ops.Handover, and gets them back with ops.Failback.
+// A rebooting server requests the other operations itself; see reboot.go.
 type hostPlan struct {
 	*plan
 	host   string
@@ -41,12 +37,7 @@ type hostPlan struct {
 // planMailboxHost plans the operation in the request path for every copy on a host.
 func planMailboxHost(base *plan, req api.HostRequest) error {
 	p := hostPlan{plan: base, host: base.r.PathValue("host")}
-	// When the plan is committed, an activation may wait for replication to
-	// catch up and then run a final sync. p.urgency controls that (see
-	// prepareSwitchover). Its isShutdown field shortens the catch-up, and
-	// isUnattended, meaning that a server made the request, aborts the
-	// switchover if the target copy becomes ineligible. isForced activates the
-	// copy even if the sync fails, which only an administrator may ask for.
+	// Only an administrator may force an activation after a failed sync.
 	p.urgency = urgency{isShutdown: p.op == ops.Handover, isUnattended: p.op == ops.Handover || p.op == ops.Failback}
 	p.isForced = req.Force && !p.isUnattended
 	p.reason = "back to " + p.host
@@ -118,7 +109,7 @@ func isOnHost(c api.Copy, host string) bool {
 
 // vacate suspends automatic activation of c, unless it's already suspended. If
 // c is active, it also activates the best copy on another host, skipping any
-// that are unusable, suspended or lagged (deliberately kept behind).
+// that are unusable, suspended or lagged.
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
 		p.changeSuspension(d, c, ops.Suspend, ops.SuspendActivation)
@@ -176,8 +167,7 @@ func wasMovedOff(d tables.Database, c api.Copy) bool {
 }
 
 // isUsable reports whether c can be activated without the administrator having
-// chosen it explicitly. Among other things, it must be healthy and seeded,
-// which means that its initial sync has finished.
+// chosen it explicitly. Among other things, it must be healthy and seeded.
 func (p *hostPlan) isUsable(d tables.Database, c api.Copy) bool {
 	return failover.RateCopy(p.view.Tables, d, c, p.now).Grade() != failover.Unusable
 }
@@ -196,8 +186,8 @@ func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op op
 }
 
 // activate plans to make c the active copy. Any mail that c may be missing will
-// be resubmitted from the Safety Net, which retains delivered mail for a
-// limited time. activate warns if some of that mail is no longer available.
+// be resubmitted from the Safety Net. activate warns if some of that mail is no
+// longer available.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	start := failover.ResubmitStartFor(p.view.Tables, d, c.Name, 0 /* no data-through override */, p.now)
 	for _, warning := range activationWarnings(p.view, d, c, start, p.now) {

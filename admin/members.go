@@ -22,8 +22,7 @@ import (
 
 // This file handles requests about the members and the cluster as a whole, such
 // as draining or removing a member, creating a join token, and finishing an
-// upgrade. Draining a member hands its messages over to the others so that it
-// can stop without delaying mail.
+// upgrade.
 //
 // A change that would lose mail, or leave the cluster unable to accept it, is
 // rejected unless the administrator explicitly overrides the check.
@@ -153,10 +152,10 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 }
 
 // planRemoval plans the removal of a member. A failed member still counts as up
-// until it has gone without a lease (the leader's permission to deliver mail)
-// for shadow-resubmit-time-span. If the member is up, it's drained first unless
-// req.Now or req.Stolen is set. With req.Dead, the administrator expects it to
-// be down, so the removal fails if it's up.
+// until it has gone without a lease for shadow-resubmit-time-span. If the
+// member is up, it's drained first unless req.Now or req.Stolen is set. With
+// req.Dead, the administrator expects it to be down, so the removal fails if
+// it's up.
 func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	p.warnTooFewMembers(m)
 
@@ -279,13 +278,12 @@ func (p *plan) warnLowTolerance(leaving tables.Member) {
 }
 
 // checkShadowServers returns an error if draining or removing a member would
-// leave too few to give new mail a shadow server. Each message is stored by a
-// primary server, which delivers it, and a shadow server, which takes over if
-// the primary fails. If the parameters make the shadow mandatory, at least two
-// members must remain able to store mail. They needn't be in the same shard,
-// since a member can stand in for another shard's. A shard with four or more
-// voters needs more than two (see HoldersNeeded), but members that are draining
-// count toward that number, because they still store content.
+// leave too few to give new mail a shadow server. If the parameters make the
+// shadow mandatory, at least two members must remain able to store mail. They
+// needn't be in the same shard, since a member can stand in for another
+// shard's. A shard with four or more voters needs more than two (see
+// HoldersNeeded), but members that are draining count toward that number,
+// because they still store content.
 //
 // A member that's already out of service passes the check, since stopping it
 // makes nothing worse.
@@ -387,11 +385,10 @@ var tokenRoles = append([]tables.Role{tables.RoleMember}, tables.ClientRoles...)
 
 const maxTokenLifetime = 7 * 24 * time.Hour
 
-// createToken creates a join token, a secret that a new host exchanges for a
-// certificate. By default, the token is for a member, can be used once, and
-// expires after an hour. If it replaces the member named in req.Replace,
-// checkReplacement adds to the response any mail that may exist only on that
-// member.
+// createToken creates a join token. By default, the token is for a member, can
+// be used once, and expires after an hour. If it replaces the member named in
+// req.Replace, checkReplacement adds to the response any mail that may exist
+// only on that member.
 func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	t = api.Token{
 		Role:     cmp.Or(req.Role, tables.RoleMember),
@@ -439,10 +436,8 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	return t, nil
 }
 
-// checkShard validates the shard and witness options of a token request. A
-// shard is a group of members that store the same mail, and a witness is a
-// voting member that belongs to no shard. req.Shard starts at 1, and is 0 if
-// none was chosen.
+// checkShard validates the shard and witness options of a token request.
+// req.Shard starts at 1, and is 0 if none was chosen.
 //
 // If the cluster has multiple shards, the administrator must choose one for a
 // new member. We don't guess, because the only way to change a member's shard

@@ -29,10 +29,6 @@ import (
 //     selected by ID.
 //   - The operation would affect more recipients than the administrator
 //     intended (explainTooBroad). We always report this.
-//
-// A suspended message isn't delivered until it's resumed. It may have been
-// suspended by an administrator, by a mail filter, or as a poison message (one
-// that has caused internal errors).
 
 // wholeMessageOps are the operations that apply to all of a message's pending
 // recipients, even those that don't match the filter. Redirect, by contrast,
@@ -336,7 +332,6 @@ func explainNoEffect(m *tables.Message, c *command.MessageChange, redirected []s
 		return "suspended; resume it"
 	case c.Op == ops.Retry && m.WaitsForContent():
 		return "no running member has its content"
-	// m.Request is the ID of the resubmit request that created m, if any.
 	case m.Request != 0 && (c.Op == ops.Bounce || c.Op == ops.Redirect):
 		return "created by a resubmit request; cancel the request, or remove the message"
 	case c.Op == ops.Redirect && m.Status == tables.StatusExpanding && m.Suspension != nil:

@@ -16,9 +16,7 @@ import (
 )
 
 // This file implements the read-only endpoints for messages in the queue and
-// the Safety Net, where delivered mail is kept for a while in case it has to be
-// resubmitted (delivered again). The endpoints that modify messages are in
-// messagechange.go.
+// the Safety Net. The endpoints that modify messages are in messagechange.go.
 
 // listMessages returns the messages that match the query's filter.
 func listMessages(c *call) (iter.Seq[api.Message], error) {
@@ -78,8 +76,7 @@ func serveContent(c *call) error {
 		return err
 	}
 
-	// readView opens a view, and catches up with the leader if the message
-	// isn't found. Close the view before the transfer, which may be slow.
+	// Close the view before the transfer, which may be slow.
 	m, err := readView(c, lookupMessage)
 	if err != nil {
 		return err
@@ -93,7 +90,7 @@ func serveContent(c *call) error {
 	defer content.Close()
 
 	// Stored content is immutable, so we prepend our own headers and apply the
-	// overlay (a list of edits to the stored header) on the fly.
+	// overlay on the fly.
 	addedHeaders, overlay := m.AddedHeaders(), m.Overlay
 	if c.isTrue("raw") {
 		addedHeaders, overlay = nil, nil

@@ -53,10 +53,9 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		addLoss("bounces %s from the queue after one more attempt", n, n == maxLossCount)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
-		// Search for the messages whose tracking records would be deleted.
-		// Records limits the results to exactly what's stored, whereas a normal
-		// search is adjusted for human readers. The count is a lower bound if
-		// the search stopped early or some members didn't respond.
+		// Search for the messages whose tracking records would be deleted. The
+		// count is a lower bound if the search stopped early or some members
+		// didn't respond.
 		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
 		found, err := p.Tracking(p.ctx, expiring)
 		if err != nil {

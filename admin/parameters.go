@@ -15,10 +15,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file shows and sets parameters, the cluster-wide settings (such as
-// timeouts) that are stored in the replicated state. Many are modeled on
-// Microsoft Exchange Server's, and their Exchange names are accepted as
-// aliases.
+// This file shows and sets parameters. Many are modeled on Microsoft Exchange
+// Server's, and their Exchange names are accepted as aliases.
 
 // listParameters returns the parameters named in the query, or all of them if
 // it names none.
@@ -69,8 +67,8 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 	switch req.Preset {
 	case "":
 	case "exchange":
-		// UsesFormat reports whether the cluster has adopted a log format. The
-		// preset omits parameters that need a newer one.
+		// The preset omits parameters that need a newer log format than the
+		// cluster has adopted.
 		set = params.ExchangePreset(p.view.Settings().Boundary.UsesFormat)
 	default:
 		return api.NotFoundf("unknown preset %q; the only preset is exchange", req.Preset)
@@ -85,7 +83,7 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 // planValues plans setting each parameter in set, where an empty value restores
 // the default. confirm is the value of --confirm, which is required if the
 // change would destroy mail. The result reports whether the change shortens the
-// time for which the Safety Net keeps delivered mail (the hold time).
+// hold time.
 func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTime bool, err error) {
 	old := p.view.Params()
 	next := old
@@ -111,10 +109,8 @@ func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTim
 }
 
 // warnNoShadow warns about members that would have no shadow server in their
-// own shard under the parameters in next. A shadow server is a second member
-// that stores a message before it's accepted, and a shard is a group of members
-// that store the same mail. shadow-message-preference can rule out a candidate
-// because of its site.
+// own shard under the parameters in next. shadow-message-preference can rule
+// out a candidate because of its site.
 //
 // An affected member has to use a shadow server outside its shard or, failing
 // that, stop accepting mail. We only warn if shadowing is mandatory.

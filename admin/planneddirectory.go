@@ -7,12 +7,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// plannedDirectory overlays a plan's changes on the current directory (the
-// cluster's domains, mailboxes and groups), so that we can see how addresses
-// would resolve before committing anything. It implements directory.Lookup.
-//
-// A key is the normalized form of a domain or address that's used for lookups.
-// A mailbox can have several addresses, and therefore several keys.
+// plannedDirectory overlays a plan's changes on the current directory, so that
+// we can see how addresses would resolve before committing anything. It
+// implements directory.Lookup.
 type plannedDirectory struct {
 	current   directory.Lookup
 	domains   map[string]api.Domain        // all domains, by key
@@ -64,9 +61,8 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 // plannedDomains returns all domains that will exist after the plan is
 // committed, by key.
 //
-// As in the replicated state, a domain inherits Verify (check unknown
-// recipients with the mailbox server) from its mailbox database. The exception
-// is the default route, the entry that covers all unlisted domains.
+// As in the replicated state, a domain inherits Verify from its mailbox
+// database. The exception is the default route.
 func (d *directoryPlan) plannedDomains() map[string]api.Domain {
 	domains := map[string]api.Domain{}
 	for x := range d.view.Domains() {

@@ -16,11 +16,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file purges messages from the Safety Net, where delivered mail is kept
-// for the hold time so that it can be resubmitted (delivered again) after a
-// failover. Purging lets an administrator free disk space early, for example
-// after a mail flood. Purged mail can't be resubmitted, so the administrator
-// must confirm a purge by giving the cluster's name.
+// This file purges messages from the Safety Net. Purging lets an administrator
+// free disk space early, for example after a mail flood. Purged mail can't be
+// resubmitted, so the administrator must confirm a purge by giving the
+// cluster's name.
 
 // planPurge plans deleting the selected messages from the Safety Net. Messages
 // that have to be kept, for example because an open resubmit request needs
@@ -51,8 +50,6 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 	var ids []mail.ID
 	var kept []api.ChangeItem
 	var bytes int64
-	// A message is unrestored if a failover may have left one of its recipients
-	// without it.
 	isUnrestored, unrestored := safetynet.UnrestoredFilter(p.view.Tables, p.now), 0
 	for m := range selection.Messages() {
 		if req.Retained != "" && (!isRetainedOnlyFor(m, req.Retained) || isUnrestored(m)) {

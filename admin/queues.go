@@ -21,14 +21,6 @@ import (
 // that share a destination, such as a mailbox database or a next hop. Queue
 // statistics are recomputed from the messages on every request, which allows
 // them to be filtered.
-//
-// Three queues don't correspond to a server: FailQueue holds mail that is being
-// bounced, UnroutedQueue holds mail that the directory has no destination for,
-// and DSNQueue holds messages whose senders are due a delivery status
-// notification (DSN).
-//
-// mail.EveryQueue is the empty key, and stands for all queues at once. The API
-// displays it as api.AllQueues.
 
 // listQueues returns the queues that contain matching mail, sorted by name.
 // Suspended queues are included even if they're empty. A suspension of all
@@ -45,10 +37,9 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 
 	queues := map[string]api.Queue{}
 	for name, g := range groups {
-		// A database's mail waits in the queue during a switchover (a planned
-		// move to another copy), so show its deadline. For other queues, d is
-		// the zero value and has none. d comes from a cache, and must not be
-		// modified.
+		// A database's mail waits in the queue during a switchover, so show its
+		// deadline. For other queues, d is the zero value and has none. d comes
+		// from a cache, and must not be modified.
 		d, _ := c.view.SharedDatabase(mail.QueueKey(name).Database())
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
@@ -171,7 +162,6 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 	}
 
 	g.Recipients++
-	// Ages is a histogram, and api.QueueAges holds its buckets' upper bounds.
 	bucket, _ := slices.BinarySearch(api.QueueAges, now.Sub(m.Accepted))
 	g.Ages[bucket]++
 	if r.Attempts > 0 {

@@ -17,9 +17,8 @@ import (
 // enabled, and shows and flushes the cached replies.
 //
 // A domain is verified if Verify is set on it or on its mailbox database. The
-// server to ask depends on the kind of domain. For an accepted domain (one
-// whose mailboxes we host), it's the database's active copy, which is the one
-// that receives mail. For a relay domain, it's the next hop.
+// server to ask depends on the kind of domain. For an accepted domain, it's the
+// database's active copy. For a relay domain, it's the next hop.
 
 // verifyCheck validates a change that enables recipient verification. It
 // rejects the change if the mailbox server can't tell a real recipient from a
@@ -140,9 +139,6 @@ func (c *call) mailboxServerReplies(address string) *api.RecipientVerification {
 	}
 	known, _ := c.view.KnownRecipient(directory.RecipientKey(a))
 	result := &api.RecipientVerification{
-		// Since and Accepted are when the server first and last accepted the
-		// address. Refused is when it then started rejecting it, and Refusal is
-		// its reply.
 		Since:    known.Since,
 		Accepted: known.Accepted,
 		Refused:  known.RejectedSince,

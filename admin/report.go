@@ -15,11 +15,10 @@ import (
 // database's mailboxes from one copy (req.From) to another (req.Copy). Reports
 // about the active copy are ignored, since it receives mail directly.
 //
-// The main fact in a report is the data-through time, up to which the copy is
-// known to be in sync. After a failover to that copy, only mail delivered since
-// about then has to be resubmitted. A report with Failed or RunState may omit
-// the time. The recorded one is then kept, unless the RunState reports Damage.
-// The optional fields are:
+// The main fact in a report is the copy's data-through time. After a failover
+// to that copy, only mail delivered since about then has to be resubmitted. A
+// report with Failed or RunState may omit the time. The recorded one is then
+// kept, unless the RunState reports Damage. The optional fields are:
 //   - Failed: mailboxes that couldn't be replicated, and the errors
 //   - RunState (embedded): other news, such as the progress of the initial
 //     sync, or Damage if the copy is missing old mail

@@ -20,9 +20,8 @@ import (
 // the same table.
 //
 // The constructors in this file turn plain functions into routes. They take
-// care of JSON encoding, error handling, and opening a view (a snapshot of the
-// replicated state) for the function to read. A view that's left open is closed
-// when the request ends.
+// care of JSON encoding, error handling, and opening a view for the function to
+// read. A view that's left open is closed when the request ends.
 type route struct {
 	pattern   string            // method and path, in http.ServeMux syntax
 	ops       []ops.Op          // allowed values of {op} in the path

@@ -11,9 +11,6 @@ import (
 
 // growthWindow is the period over which we measure how fast the Safety Net is
 // growing.
-//
-// The Safety Net keeps delivered mail for the hold time, so that it can be
-// resubmitted (delivered again) after a failover.
 const growthWindow = time.Hour
 
 // measureDisk sets the Disk field of each item, one per database, to the space

@@ -16,9 +16,7 @@ import (
 )
 
 // This file salvages mail from an old data directory, for example after the
-// cluster was recovered without that member or restored from a backup. The
-// directory may contain stranded messages, which its member accepted but the
-// running cluster never received.
+// cluster was recovered without that member or restored from a backup.
 //
 // The CLI reads the old data directory, calls findStranded to learn which of
 // its messages are stranded, and uploads each of those to acceptSalvaged. The
@@ -77,9 +75,8 @@ func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error)
 // this cluster, b. The cluster knows about every message up to that index. The
 // result is zero if the directory belonged to an unrelated cluster.
 //
-// req.Boundary is the ID of the directory's cluster, and req.End is its last
-// log index. req.Terms lists its Raft terms. Without any, commonIndex always
-// fails, because salvageCommands needs them.
+// Without any req.Terms, commonIndex always fails, because salvageCommands
+// needs them.
 func commonIndex(v *tables.View, b *tables.Boundary, req api.SalvageRequest) (uint64, error) {
 	common, sharesTerm := v.LastCommonIndex(req.Terms, req.End)
 	switch {

@@ -8,9 +8,7 @@ import (
 )
 
 // recordServerReport records a health report from the mailbox server on this
-// member's host, shortened to a size that can be stored. req.Copy names the
-// server's copy of the database, and req.Users is the result of testing Dovecot
-// with a sample of users, or empty (UsersUntried) if there was no test.
+// member's host, shortened to a size that can be stored.
 //
 // Health reports can trigger a failover, so a remote client with a mailbox
 // server certificate can't send them (see newReportHandler). They arrive every

@@ -13,16 +13,14 @@ import (
 
 // This file keeps administrators from accidentally leaving mail on a single
 // disk when they remove or replace a member. Having a quorum isn't enough,
-// because a message is only stored by one shard (a group of members that store
-// the same mail), and a shard may have just two members.
+// because a message is only stored by one shard, and a shard may have just two
+// members.
 //
-// The file also rejects requests that a witness must not serve. A witness is a
-// member that votes but belongs to no shard.
+// The file also rejects requests that a witness must not serve.
 
 // checkRedundancy requires confirmation if removing a member would leave any
-// mail on fewer than two disks. If the member is compromised (req.Stolen, set
-// by --compromised), removing it is urgent, so we only warn. A member is
-// normally drained (taken out of service, with its mail handed over) before
+// mail on fewer than two disks. If the member is compromised (req.Stolen),
+// removing it is urgent, so we only warn. A member is normally drained before
 // it's removed, but req.Now removes it immediately.
 func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
@@ -80,12 +78,11 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	}
 
 	// Some mail isn't known to be on any other member, so ask them. Unstored
-	// returns the messages whose content none of them has, and fails if one of
-	// them doesn't respond.
+	// fails if one of them doesn't respond.
 	var err error
 	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
-	// A scrub checks a member's stored content for corruption. While one is
-	// pending, we can't be sure that the member has what it claims.
+	// While a scrub is pending, we can't be sure that the member has what it
+	// claims.
 	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
 	switch {
 	case len(t.Unstored) > 0:

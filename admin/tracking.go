@@ -12,9 +12,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// searchTracking searches every member's tracking records, which show what
-// happened to a message. Members keep these records for longer than the
-// messages themselves, and also keep them for rejected mail.
+// searchTracking searches every member's tracking records.
 func searchTracking(c *call) (found api.Tracked, err error) {
 	if c.view.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(
@@ -72,8 +70,8 @@ func parseTracking(c *call) (f api.Filter, err error) {
 // the messages that match the query's Message-ID and ids, which has at most one
 // element. It saves the names of unreachable members in c for the response.
 func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) {
-	// Records asks for the records exactly as stored. A normal search would
-	// hide resubmissions whose original also matches.
+	// Without Records, the search would hide resubmissions whose original also
+	// matches.
 	q := api.Filter{MessageID: c.query.Get("message_id"), Records: true, Limit: math.MaxInt}
 	if len(ids) > 0 {
 		q.IDs = ids[:1]

@@ -16,10 +16,9 @@ import (
 
 // This file implements "mailraft database verify", a read-only check that
 // delivered mail actually arrived, for example after a failover. It compares
-// the deliveries recorded in the Safety Net, where recently delivered mail is
-// kept, with the contents of each mailbox on one copy of a mailbox database.
-// Messages are matched by queue ID, which is stamped into the header on
-// delivery.
+// the deliveries recorded in the Safety Net with the contents of each mailbox
+// on one copy of a mailbox database. Messages are matched by queue ID, which is
+// stamped into the header on delivery.
 
 // InventoryFunc lists the messages in a mailbox on copy c, mapping each queue
 // ID to a folder that contains the message. The result includes at least the
@@ -100,8 +99,8 @@ func planVerification(c *call) (job verification, err error) {
 
 	job = verification{copy: *found, deliveries: map[string]map[mail.ID]mail.Time{}}
 	recipient := directory.AddressKey(c.query.Get("recipient"))
-	// x.Recipient is an index into the message's recipients. The message must
-	// exist, because the Safety Net is an index of the messages in this view.
+	// The message must exist, because the Safety Net is an index of the
+	// messages in this view.
 	for x := range c.view.SafetyNet(d.Name, filter.Start.Resolve(c.now), 0 /* end */) {
 		m, _ := c.view.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]

@@ -75,15 +75,13 @@ func New(t *testing.T) *Boundary {
 	return NewTopology(t, 1, 1, 1)
 }
 
-// Witness can be passed to NewTopology in place of a shard number. A witness is
-// a member that votes but doesn't accept or deliver mail.
+// Witness can be passed to NewTopology in place of a shard number.
 const Witness = 0
 
 // NewTopology is like New, but creates one member for each argument, which is
-// either a shard number (starting at 1) or Witness. A shard is a group of
-// members that store the same mail. The first argument stands for M1, which is
-// always in shard 1. For example, NewTopology(t, 1, 1, Witness) creates two
-// members that store mail and a witness.
+// either a shard number (starting at 1) or Witness. The first argument stands
+// for M1, which is always in shard 1. For example, NewTopology(t, 1, 1,
+// Witness) creates two members that store mail and a witness.
 //
 // The members have IDs 1, 2, … and are named m1, m2, …, except that the witness
 // is named w1.
@@ -203,10 +201,9 @@ func (b *Boundary) Must(k command.Kind, body any) command.Result {
 const OnlyM1 = "only m1"
 
 // Accept advances the clock by a minute, accepts a message with M1 as its
-// primary server (the member that delivers it), and returns its queue ID.
-// Unless OnlyM1 is given, the message is recorded as stored on M1, M2 and M3,
-// whatever the topology. Its checksum is arbitrary. n determines the content ID
-// and Message-ID, and must be unique.
+// primary server, and returns its queue ID. Unless OnlyM1 is given, the message
+// is recorded as stored on M1, M2 and M3, whatever the topology. Its checksum
+// is arbitrary. n determines the content ID and Message-ID, and must be unique.
 func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Minute)

@@ -13,12 +13,11 @@ import (
 
 // NewSite returns a cluster that models a healthy pair of mailbox servers
 // behind Postfix. M1 runs on the server with DB1's active copy "a", M2 runs on
-// the server with copy "b", and the third member is a witness, which votes but
-// doesn't accept or deliver mail.
+// the server with copy "b", and the third member is a witness.
 func NewSite(t *testing.T) *Boundary {
 	t.Helper()
-	// M1 and M2 are both in shard 1. NewTopology also creates DB1 with copy
-	// "a", and the Put adds copy "b" to it.
+	// NewTopology also creates DB1 with copy "a", and the Put adds copy "b" to
+	// it.
 	b := NewTopology(t, 1, 1, Witness)
 	b.Must(command.KindDatabase, command.DatabaseChange{
 		Op:     ops.Put,

@@ -18,9 +18,7 @@ import (
 // "older". The server and its clients share the definitions and parser in this
 // file, so a filter means the same thing in every command.
 //
-// A message is active while it's in the queue, and finished once it has no
-// pending recipients. Finished messages are kept in the Safety Net for
-// resubmission. By default, filters only select active messages.
+// By default, filters only select active messages.
 
 // FilterHelp maps each filter's query parameter to its help text, which is used
 // for both command-line flags and the OpenAPI document. The text in backquotes

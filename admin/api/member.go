@@ -8,11 +8,6 @@ import (
 // This file defines the types that describe cluster members, and the requests
 // for draining and removing members, transferring leadership and creating join
 // tokens.
-//
-// Each member is responsible for delivering some of the messages. Draining
-// hands those over to other members, so that the member can be shut down or
-// removed. A join token is a secret that lets a new host enroll, as either a
-// member or an API client.
 
 // MemberState indicates whether a member is in service.
 type MemberState string

@@ -129,9 +129,7 @@ func (e *Event) Describe() string {
 
 // eventDescriptions provides descriptions for events that are stored without
 // any text. The names come from Microsoft Exchange, where HA stands for high
-// availability. A discard status tells the shadow server that a message no
-// longer needs delivering, and the Primary Safety Net is the primary server's
-// part of the Safety Net.
+// availability.
 var eventDescriptions = map[EventName]string{
 	"HAREDIRECT":     "sent from the primary server to a shadow server",
 	"HARECEIVE":      "written to disk on the shadow server",

@@ -175,10 +175,9 @@ func (r *Replication) DescribeFailures() string {
 // copy is assumed to have all mail whenever it responds, so a wrong suggestion
 // could lose mail.
 //
-// We don't suggest it if a replication tool has reported on any copy
-// (d.Reported is the time of the last report), since that shows that the copies
-// are synced periodically. Nor do we with more than two copies, since the third
-// may be an empty server that was added to a pair.
+// We don't suggest it if a replication tool has reported on any copy, since
+// that shows that the copies are synced periodically. Nor do we with more than
+// two copies, since the third may be an empty server that was added to a pair.
 func (d *Database) CanSuggestLive() bool {
 	return d.Reported == 0 && len(d.Copies) <= 2
 }

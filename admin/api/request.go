@@ -12,8 +12,7 @@ import (
 )
 
 // This file defines the types for resubmit requests, which redeliver mail from
-// the Safety Net. The Safety Net retains each delivery (one message to one
-// mailbox) for a period called the hold time.
+// the Safety Net. A delivery is one message to one mailbox.
 //
 // A request's counts follow its progress:
 //

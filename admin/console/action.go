@@ -14,11 +14,9 @@ import (
 )
 
 // action is a change that an administrator is about to make. To prevent
-// mistakes, changes normally take two steps. A GET request shows a dialog that
-// previews the effects, gives the equivalent command and asks for a reason.
-// Submitting the dialog then sends a POST request, which commits the change.
-// Nothing is stored in between: each request builds the action afresh by
-// calling the same [planner].
+// mistakes, changes normally take two steps: a dialog that previews the
+// effects, gives the equivalent command and asks for a reason, and then a POST
+// request that commits the change.
 type action struct {
 	Title, Text string
 	Fields      []field
@@ -180,9 +178,8 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 	if err := r.refreshSnapshot(); err != nil {
 		return "", "/", err
 	}
-	// MayRetry is the weakest permission: it means that the cluster has a
-	// leader and our certificate may at least retry and resubmit mail. Without
-	// it, no change is possible. The member authorizes the specific change.
+	// MayRetry is the weakest permission. Without it, no change is possible.
+	// The member authorizes the specific change.
 	if !r.MayRetry {
 		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}

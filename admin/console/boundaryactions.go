@@ -12,21 +12,14 @@ import (
 )
 
 // This file builds the confirmation dialogs and API calls for changes to the
-// cluster itself (the "boundary"): manually activating another copy of a
-// mailbox database, and draining a member for maintenance. See action.go for
-// how the dialogs work.
-//
-// A newly activated copy may be missing recent mail. That mail is resubmitted,
-// meaning delivered again, from the Safety Net, where members retain messages
-// after delivery.
+// cluster itself: manually activating another copy of a mailbox database, and
+// draining a member for maintenance.
 
-// planActivation plans making another copy of a database the active one, which
-// receives its mail.
+// planActivation plans making another copy of a database the active one.
 //
 // The hidden form fields "from" and "from_activation" record the active copy
-// and the activation number (a counter) at the time of the preview. They come
-// back with the POST, so the change fails if another activation has happened
-// since.
+// and the activation number at the time of the preview. They come back with the
+// POST, so the change fails if another activation has happened since.
 func (r *pageRequest) planActivation() (*action, error) {
 	name := r.PathValue("name")
 	d := r.Status.LookupDatabase(name)
@@ -36,7 +29,6 @@ func (r *pageRequest) planActivation() (*action, error) {
 
 	copy := r.FormValue("copy")
 	target := d.LookupCopy(copy)
-	// LookupCopy returns the zero value for an unknown copy.
 	if target.Name == "" {
 		return nil, api.NotFoundf("database %s has no copy %s", name, copy)
 	}
@@ -54,10 +46,9 @@ func (r *pageRequest) planActivation() (*action, error) {
 	}
 
 	a := &action{
-		Title:  fmt.Sprintf("Activate copy %s of %s", copy, name),
-		Text:   "Currently active: copy " + d.Active + ". To resubmit from another time, run the command below with --data-through.",
-		Button: "Activate copy " + copy,
-		// Example is the placeholder for the reason.
+		Title:   fmt.Sprintf("Activate copy %s of %s", copy, name),
+		Text:    "Currently active: copy " + d.Active + ". To resubmit from another time, run the command below with --data-through.",
+		Button:  "Activate copy " + copy,
 		Example: "replacing a disk in the mailbox server",
 		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
@@ -75,7 +66,6 @@ func (r *pageRequest) planActivation() (*action, error) {
 		req.ChangeRequest = common
 		resp, err := send[api.Activation](r, path, req)
 		text := fmt.Sprintf("Copy %s of %s is active.", copy, name)
-		// Request is the ID of the resubmit request, if the activation started one.
 		if resp.Request != "" {
 			text += " Request " + resp.Request + " is resubmitting the missing mail."
 		}
@@ -86,8 +76,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		return a, nil
 	}
 
-	// Do a dry run to preview the resubmission, which would cover the mail
-	// delivered since planned.Start.
+	// Do a dry run to preview the resubmission.
 	req.DryRun = true
 	planned, err := send[api.Activation](r, path, req)
 	if err != nil {

@@ -17,8 +17,7 @@ import (
 // on the server so that they work without JavaScript. There are two kinds:
 //
 //   - Line charts show the last hour's traffic.
-//   - Bar charts show the deliveries in the Safety Net, where members retain
-//     delivered mail. A passive (standby) copy of a mailbox database may not
+//   - Bar charts show the deliveries in the Safety Net. A passive copy may not
 //     have the latest of them, and those would be resubmitted after a failover
 //     to that copy.
 
@@ -45,9 +44,8 @@ type chart struct {
 // (r.Step), which is negative if unknown. faults are the latest member and copy
 // failures since r.Start, and each chart marks them with vertical lines.
 //
-// Rates are normally per second. If the hour was quiet (the accept and delivery
-// rates stayed below one per second), the charts show counts per minute
-// instead, captioned with the hour's total.
+// Rates are normally per second. If the hour was quiet, the charts show counts
+// per minute instead, captioned with the hour's total.
 func drawCharts(snap snapshot, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {

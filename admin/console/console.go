@@ -198,7 +198,7 @@ func (r *pageRequest) refreshSnapshot() error {
 	}
 	hasLeader := status.Member.Leader != 0
 	// The role comes from the console's certificate, so it's the same for every
-	// user. TokenClient is the role with full privileges.
+	// user.
 	isAdministrator := r.members.role() == api.TokenClient
 	r.snapshot = snapshot{
 		clock:     newClock(status.Now()),

@@ -10,10 +10,8 @@ import (
 )
 
 // databasesPage is the template data for the Databases page, which helps an
-// administrator decide whether to fail over. A mailbox database has one active
-// copy, which receives its mail, and passive copies that replicate it. The page
-// shows each copy's health, and how much mail the copy may be missing. That
-// mail would be resubmitted (delivered again) if the copy were activated now.
+// administrator decide whether to fail over. It shows each copy's health, and
+// how much mail would be resubmitted if the copy were activated now.
 type databasesPage struct {
 	snapshot
 	Databases []databaseLine
@@ -76,8 +74,7 @@ func (r *pageRequest) loadDatabases() (view, error) {
 }
 
 // describeDatabase builds the entry for d, except for its events. coverage has
-// an element for each database, which summarizes the recent deliveries that
-// each passive copy may be missing.
+// an element for each database.
 func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) databaseLine {
 	line := databaseLine{Database: *d, Since: snap.Minute(d.Since)}
 	coverageIndex := slices.IndexFunc(coverage, func(c api.Coverage) bool { return c.Database == d.Name })
@@ -88,8 +85,6 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 			Link:         "/databases/" + url.PathEscape(d.Name) + "/activate?copy=" + url.QueryEscape(c.Name),
 		}
 
-		// A stale copy is too far behind. Failures counts the mailboxes that
-		// failed to sync.
 		if r := c.Replication; r != nil && r.Stale {
 			row.Warnings = append(row.Warnings, "Stale: "+r.Describe(snap.Now))
 		}
@@ -99,11 +94,9 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 		if r := c.Replication; r != nil && r.Exceptions != nil {
 			row.Exceptions = "Exceptions: " + api.DescribeExceptions(r.Exceptions)
 		}
-		// DescribeSeeding accepts a nil receiver.
 		if progress := c.Replication.DescribeSeeding(); progress != "" {
 			row.Warnings = append(row.Warnings, "Seeding: "+progress)
 		}
-		// Unreplicated describes the mailboxes that exist only on this copy.
 		if c.Unreplicated != nil {
 			row.Warnings = append(row.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
 		}

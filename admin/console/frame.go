@@ -37,17 +37,16 @@ func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 		Zone:     r.format(r.Now, "MST"),
 	}
 
-	// v.Regions lists the parts of the content that update live. If there are
-	// any, tell the stream which page to reload. Otherwise it only updates the
-	// frame.
+	// If any of the content updates live, tell the stream which page to reload.
+	// Otherwise it only updates the frame.
 	if v.Regions != nil {
 		f.Live += "?page=" + url.QueryEscape(r.URL.RequestURI())
 	}
 	if r.Status != nil {
 		f.Boundary = r.Status.Boundary.Name
 	}
-	// Stopped means that a member responded but has no leader. Its state is
-	// frozen at Status.Time, the time of the last change that it applied.
+	// Without a leader, the member's state is frozen at Status.Time, the time
+	// of the last change that it applied.
 	if r.Stopped {
 		f.LastContact = r.At(r.Status.Time)
 	}

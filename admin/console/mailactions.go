@@ -14,15 +14,7 @@ import (
 )
 
 // This file builds the confirmation dialogs and API calls for changes to
-// queues, individual messages and resubmit requests. A resubmit request
-// delivers mail again from the Safety Net, where members retain messages for a
-// while after delivery.
-//
-// A dialog lists the action's Steps (what will happen), shows the member's
-// warnings, and asks for a reason, with Example as the placeholder. It also
-// shows the equivalent Command, built with mail.ShellCommand, which quotes
-// every argument but the first. Confirming the dialog calls commit, which makes
-// the API call and returns the text to show on success. Actions marked
+// queues, individual messages and resubmit requests. Actions marked
 // reasonOptional can be committed by a button without a dialog, so they have no
 // Steps.
 
@@ -309,8 +301,6 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	req.DryRun = true
 	planned, err := send[api.AddedRequest](r, "/v1/requests", req)
 	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
-	// The plan predicts the request's final totals. Sent counts the deliveries
-	// that it would repeat.
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
 		a.Steps = []string{fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration))}
@@ -345,9 +335,7 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 		a.Example = "the old copy is back"
 		a.Danger = true
 		success += " canceled."
-		// Each delivery is first found in the Safety Net (Matched), then queued
-		// (Sent), and finally Delivered or Failed. Canceling only stops the
-		// ones that haven't been queued.
+		// Canceling only stops the deliveries that haven't been queued.
 		total := request.Total
 		a.Steps = []string{
 			countDeliveries(max(total.Matched-total.Sent, 0)) + " matched but will not be resubmitted.",

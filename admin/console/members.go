@@ -44,9 +44,8 @@ func (m *memberPool) all() []*api.Client {
 func (m *memberPool) first() *api.Client { return m.all()[0] }
 
 // role returns the role of the console's certificate, as reported by any member
-// that has responded. If none has reported one, it returns api.TokenClient, the
-// role with full privileges. That's also what a connection over a member's Unix
-// socket gets.
+// that has responded. If none has reported one, it returns api.TokenClient.
+// That's also what a connection over a member's Unix socket gets.
 func (m *memberPool) role() api.TokenRole {
 	for _, c := range m.all() {
 		if role := c.Role(); role != "" {

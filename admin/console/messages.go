@@ -17,11 +17,8 @@ import (
 // This file implements the message search page and the page for a single
 // message.
 //
-// The cluster holds a message while it's queued, and then for a while longer in
-// the Safety Net. If it was delivered to a mailbox, it can be resubmitted
-// (delivered again) from there. After that, only its tracking record is left,
-// until that expires too. The record is a searchable history of what happened
-// to the message, without the content.
+// Once a message has expired from the Safety Net, only its tracking record is
+// left.
 
 // messagesPage is the template data for search results, listed newest first.
 type messagesPage struct {
@@ -107,7 +104,6 @@ func (r *pageRequest) loadMessages() (view, error) {
 // listQueued returns the first page of queued messages whose g.filter, such as
 // "sender", matches p.Only. It sets p.First if there are more.
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
-	// StateActive matches any message that's still queued.
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
 	if g.By == api.ByError {
 		q.Set("reason_match", causePattern(p.Only))
@@ -227,10 +223,8 @@ func describeMessage(snap snapshot, m *api.Message) messageLine {
 		l.Mark, l.Word = markWarn, "Deleted"
 	case hasResubmit(m, api.StatePending):
 		l.Mark, l.Word = markAgain, "Resubmitting"
-	// StateUndelivered means that a resubmission failed permanently.
 	case hasRecipient(m, api.StateUndelivered), hasResubmit(m, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Not redelivered"
-	// Request is set if the message was itself created by a resubmit request.
 	case m.Request != "", hasResubmit(m, api.StateDelivered):
 		l.Mark, l.Word = markAgain, "Delivered, resubmitted"
 	case hasRecipient(m, api.StateRelayed):

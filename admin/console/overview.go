@@ -16,9 +16,8 @@ import (
 
 // overview is the template data for the home page, which shows whether mail is
 // flowing and what to do if it isn't. The member makes that assessment, and
-// reports it in its status as a headline and a few answers to questions such as
-// "Is mail accepted?". The console adds the charts, the event list and the
-// member table.
+// reports it in its status as a headline and a few answers. The console adds
+// the charts, the event list and the member table.
 type overview struct {
 	snapshot
 	SiteAnswers []answer // about mailbox access and failover; nil unless the mail servers report their health
@@ -34,8 +33,8 @@ type overview struct {
 	Faults   []eventLine // failures marked on the charts
 	Members  []memberGroup
 	Voters   quorumSummary
-	Nets     []safetyNetPanel // delivered mail retained in the Safety Net, for the busiest databases
-	Requests []requestLine    // unfinished requests to deliver mail again from the Safety Net
+	Nets     []safetyNetPanel // for the busiest databases
+	Requests []requestLine    // unfinished resubmit requests
 }
 
 // overviewPage is the overview's view.Page value.
@@ -126,8 +125,7 @@ func describeAnswers(snap snapshot, answers []api.NamedAnswer) (list []answer) {
 
 // addHistory adds the recent events and the last hour's charts to o. If it
 // returns an error, o is incomplete and shouldn't be shown. r.events and
-// r.rates are caches, which return an empty result if our certificate doesn't
-// permit the request.
+// r.rates return an empty result if our certificate doesn't permit the request.
 func (r *pageRequest) addHistory(o *overview) error {
 	events, err := r.events.read(r, eventsTTL, "/v1/events", url.Values{"limit": {"30"}})
 	if err != nil {
@@ -168,9 +166,8 @@ func summarize(snap snapshot, answers []answer) string {
 	return strings.Join(lines, "\n")
 }
 
-// memberGroup is a section of the member table. It lists either a shard, which
-// is a set of members that store the same mail, or a witness, which votes but
-// belongs to no shard.
+// memberGroup is a section of the member table. It lists either a shard or a
+// witness.
 type memberGroup struct {
 	Title, Text string // empty for a cluster's only shard
 	Lines       []memberLine
@@ -261,8 +258,7 @@ func describeMembers(snap snapshot, members []*api.MemberInfo, bytesPerDay int64
 
 // describeStored describes how much of its shard's mail a member holds. For a
 // member that's down, we go by when it was last heard from. Otherwise we go by
-// Refill, its progress in fetching missing messages, which is nil if it didn't
-// respond to the status request.
+// Refill, which is nil if it didn't respond to the status request.
 func describeStored(snap snapshot, member *api.MemberInfo) string {
 	switch {
 	case member.Witness:

@@ -146,7 +146,6 @@ func describeNextAttempt(snap snapshot, l *queueLine) string {
 		return "–"
 	case l.Suspended:
 		return "when resumed"
-	// The mail is held while its database moves to another copy.
 	case l.Switchover != 0:
 		return "after the switchover"
 	case l.Since != nil:

@@ -11,17 +11,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file implements the pages that show the progress of resubmit requests. A
-// resubmit request delivers mail again from the Safety Net, where members
-// retain messages after delivery. It's created either by a failover to a
-// mailbox database copy that was behind, or by an administrator.
-//
-// Each delivery goes through three stages: it's found in the Safety Net
-// (Matched), requeued (Sent), and stored in the mailbox (Delivered).
-//
-// A request can have shadow requests. These are child requests that stand in
-// for a member that can't resubmit its own mail, using the redundant (shadow)
-// copies on other members.
+// This file implements the pages that show the progress of resubmit requests.
 
 // requestLine is a resubmit request, formatted for display.
 type requestLine struct {
@@ -36,8 +26,7 @@ type requestLine struct {
 }
 
 // requestMarks maps request states to icons. The other states, such as
-// suspended and completed-with-failures, get markWarn. RequestFailed means that
-// the request itself couldn't continue, not that a delivery failed.
+// suspended and completed-with-failures, get markWarn.
 var requestMarks = map[api.RequestState]string{
 	api.RequestRunning:   markAgain,
 	api.RequestCompleted: markOK,
@@ -47,7 +36,7 @@ var requestMarks = map[api.RequestState]string{
 
 // describeRequest formats r for display. Every request has at least one filter,
 // so if none of the usual ones is set, it must select the mail that an earlier
-// failover failed to restore ("unrestored mail").
+// failover failed to restore.
 func describeRequest(snap snapshot, r *api.Request) requestLine {
 	// Either count can be the larger one. Matched includes deliveries that were
 	// skipped, and Sent includes every recipient that a group expanded to.
@@ -69,9 +58,9 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 	return l
 }
 
-// describeRequests formats the top-level requests, skipping shadow requests,
-// which have a Parent. Each line shows only the request's own counts, whereas
-// loadRequest includes those of its shadow requests.
+// describeRequests formats the top-level requests, skipping shadow requests.
+// Each line shows only the request's own counts, whereas loadRequest includes
+// those of its shadow requests.
 func describeRequests(snap snapshot, requests []api.Request) (lines []requestLine) {
 	for _, r := range requests {
 		if r.Parent == "" {
@@ -93,8 +82,7 @@ type requestsPage struct {
 }
 
 // loadRequests loads the page that lists all requests, including those that
-// have ended. The view's Page names the navigation entry to highlight, so
-// loadRequest uses the same one.
+// have ended.
 func (r *pageRequest) loadRequests() (view, error) {
 	v := view{
 		Page:     "requests",

@@ -9,10 +9,8 @@ import (
 )
 
 // serverCard shows the health of one mail server in an installation behind
-// Postfix. Such servers come in pairs: the active one serves users, and the
-// passive one keeps a replica of the mailboxes. The overview puts their cards
-// side by side, making it easy to see which is active and how far behind the
-// other one is.
+// Postfix. The overview puts a pair's cards side by side, making it easy to see
+// which is active and how far behind the other one is.
 type serverCard struct {
 	api.Server
 	Parts []serverPart
@@ -61,7 +59,7 @@ func describeSites(snap snapshot) (sites []sitePanel) {
 func describeServer(snap snapshot, d *api.Database, s api.Server) serverCard {
 	postfix := serverPart{Name: "Postfix", Condition: s.Postfix}
 	// A silent server has stopped sending reports, so its queue length is
-	// unknown. The mirror copies queued messages to the other server.
+	// unknown.
 	if s.HasPostfix && !s.Silent {
 		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeMirror())
 	}
@@ -89,7 +87,7 @@ func mailboxCondition(snap snapshot, d *api.Database, s api.Server) api.Conditio
 		return api.Condition{Value: markNone, Short: "unknown"}
 	case s.Active:
 		return api.Condition{Value: markDot, Short: "serving users"}
-	// The lag is unknown until seeding, the initial sync of all mail, is done.
+	// The lag is unknown until seeding is done.
 	case s.Behind == nil:
 		return api.Condition{
 			Value: markWarn,
@@ -98,11 +96,10 @@ func mailboxCondition(snap snapshot, d *api.Database, s api.Server) api.Conditio
 	}
 
 	behind := formatSpan(s.Behind.Std()) + " behind"
-	// LookupCopy returns the zero value for an unknown copy.
 	c := d.LookupCopy(s.Copy)
-	// Treat replication as stopped if the whole copy is far behind (Stale), if
-	// any enabled mailbox lags behind the rest (HasLaggingMailboxes), or if most
-	// members find the server unresponsive or unable to store mail (IsDead).
+	// Treat replication as stopped if the whole copy is far behind, if any
+	// enabled mailbox lags behind the rest, or if most members find the server
+	// unresponsive or unable to store mail.
 	replicationStalled := c.Replication.Stale || c.Replication.HasLaggingMailboxes()
 	switch {
 	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():

@@ -109,12 +109,11 @@ func (r *pageRequest) planSetting() (*action, error) {
 	change := planned.Items[0]
 	newValue := cmp.Or(change.To, "none")
 	a := &action{
-		Title:  "Change " + p.Name,
-		Text:   strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
-		Fields: []field{newValueField(p, value)},
-		Steps:  []string{"The value is already " + newValue + ", so nothing will change."},
-		Button: "Save",
-		// Example is the placeholder for the dialog's reason field.
+		Title:   "Change " + p.Name,
+		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
+		Fields:  []field{newValueField(p, value)},
+		Steps:   []string{"The value is already " + newValue + ", so nothing will change."},
+		Button:  "Save",
 		Example: "ticket 1234",
 		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
 		Danger:  planned.NeedsConsent,

@@ -75,12 +75,11 @@ func setupSteps(st *api.Status, seenMail bool) []setupStep {
 // needs the setup checklist. r.seenMail, which all of the Console's requests
 // share, remembers that it has.
 //
-// coverage summarizes the delivered mail retained in the Safety Net. That
-// doesn't include relayed mail, so the queue and the traffic history are
-// checked too. When there's no way to tell, the result is true, so that an
-// established cluster won't show the checklist. That happens while a member is
-// still counting the Safety Net after startup, and once the cluster is older
-// than the history.
+// The Safety Net's coverage doesn't include relayed mail, so the queue and the
+// traffic history are checked too. When there's no way to tell, the result is
+// true, so that an established cluster won't show the checklist. That happens
+// while a member is still counting the Safety Net after startup, and once the
+// cluster is older than the history.
 func (r *pageRequest) hasSeenMail(coverage api.CoverageList) (bool, error) {
 	st := r.Status
 	if r.seenMail.Load() || coverage.Counting {

@@ -25,7 +25,7 @@ type timelineRow struct {
 
 // buildTimeline returns the rows for msg: its events, then any rejections, then
 // what will happen next. isStored is false if the message itself is gone and
-// the cluster only has its tracking record, the history of what happened to it.
+// the cluster only has its tracking record.
 func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (rows []timelineRow) {
 	deferrals := map[string]int{}
 	for _, e := range msg.Detail.Events {
@@ -59,7 +59,6 @@ func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (rows []timel
 func rowForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (row timelineRow, ok bool) {
 	who := forRecipient(msg, e.Recipient)
 	attemptRow := func(mark, title string) timelineRow {
-		// mail.Prefix returns "" if its second argument is empty.
 		by := joinTexts(mail.Prefix("by ", e.Member), mail.Prefix("server ", e.Server))
 		return timelineRow{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
 	}
@@ -118,7 +117,7 @@ var otherRows = map[api.EventName]timelineRow{
 
 // futureRows returns what will happen to msg next. A queued message will be
 // retried. A finished one stays in the Safety Net until its hold time expires,
-// and can be resubmitted (delivered again) until then if it reached a mailbox.
+// and can be resubmitted until then if it reached a mailbox.
 func futureRows(s snapshot, msg *api.Message, isStored bool) []timelineRow {
 	switch {
 	case !isStored:

@@ -35,21 +35,14 @@ var rejectionReasons = map[api.CheckName]string{
 // evaluateAcceptance reports why members aren't accepting mail. The problem is
 // critical if none of them is.
 func (e *evaluator) evaluateAcceptance() {
-	// accepting holds the names of the members that accept mail, and rejecting
-	// holds the members with a failed check. Members that are down,
-	// unresponsive, drained or not yet voters are in neither list, and neither
-	// is a healthy witness.
 	accepting, rejecting := e.partitionByAcceptance()
 	if !e.hasLeader() {
 		return // evaluateQuorum reports the cause
 	}
 
-	// e.Boundary.Holders is the number of disks that must store a message
-	// before it's accepted, unless the parameters allow unreplicated mail
-	// (RequiresShadow is false). If too few disks have free space, even a
-	// member that passes its own checks can't accept anything. Capping the
-	// number at VotersUp limits this test to full disks, rather than members
-	// that are down.
+	// If too few disks have free space, even a member that passes its own
+	// checks can't accept anything. Capping the number at VotersUp limits this
+	// test to full disks, rather than members that are down.
 	disksNeeded := min(e.Boundary.Holders, e.Boundary.VotersUp)
 	if e.RequiresShadow() && countVotersWithSpace(e.Members) < disksNeeded {
 		accepting = nil
@@ -141,10 +134,8 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 				others, english.PluralWord(len(accepting), "is", "are"), member))
 	}
 
-	// Suggest a fix for the cause. c.Resource is the resource that's running
-	// short, and c.Command is the check's own suggestion. Either may be empty.
-	// CheckHolders fails when full disks prevent other members from storing
-	// this member's messages.
+	// Suggest a fix for the cause. CheckHolders fails when full disks prevent
+	// other members from storing this member's messages.
 	anyDiskFull := countVotersWithSpace(e.Members) < e.Boundary.VotersUp
 	causedByOtherDisk := c.Name == api.CheckHolders && anyDiskFull
 	switch {

@@ -11,10 +11,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A status answers three questions: is mail being accepted, is it being
-// delivered, and would it survive the loss of a disk? This file provides the
-// answers and the headline for a healthy cluster. Problems found during
-// evaluation then override them with worse ones.
+// This file provides the answers and the headline for a healthy cluster.
+// Problems found during evaluation then override them with worse ones.
 
 // singleDisk explains why mail isn't protected in a single-member cluster.
 const singleDisk = "Accepted mail is on a single disk because the cluster has only one member."
@@ -52,7 +50,6 @@ func healthyHeadline(st *api.Status) string {
 		}
 	}
 
-	// Tolerance is the number of members that can fail without stopping mail.
 	switch n := st.Boundary.Tolerance; {
 	case n == 0 && anyDrained:
 		text += "The cluster cannot tolerate losing another member. "
@@ -111,8 +108,8 @@ func (e *evaluator) partitionByAcceptance() (accepting []string, rejecting []*ap
 		case isQuorumInDoubt && !e.hasResponded(m):
 			// A missing report during a loss of quorum suggests that m has failed.
 		case m.Refusal != nil, isSelf && ownCheckFails:
-			// m has a failed check (Refusal). For a witness, this means that it
-			// can't store mail as a stand-in.
+			// For a witness, a failed check means that it can't store mail as a
+			// stand-in.
 			rejecting = append(rejecting, m)
 		case m.Witness:
 			// A witness has no SMTP clients.

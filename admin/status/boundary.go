@@ -60,9 +60,7 @@ func (e *evaluator) evaluateDataLoss() {
 		})
 	}
 
-	// A rollback means that a majority of the members were started from older
-	// disk images, such as VM snapshots. Keep warning until an administrator
-	// confirms the loss, which sets the Confirmed time.
+	// Keep warning until an administrator confirms the loss.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
 		e.warnWithKey("accepted mail may be missing",
 			fmt.Sprintf("mail accepted between %s and %s may be missing because a majority of the members restarted from outdated disks",
@@ -83,7 +81,6 @@ func (e *evaluator) evaluateDataLoss() {
 }
 
 // evaluateRedundancy reports a problem if replication of new mail is disabled.
-// Boundary.Protected is the value of the shadow-redundancy-enabled parameter.
 func (e *evaluator) evaluateRedundancy() {
 	if !e.Boundary.Protected {
 		text := "New mail is not being replicated because shadow-redundancy-enabled is false."

@@ -48,8 +48,7 @@ func (e *evaluator) evaluateClocks() {
 	}
 
 	// A majority agrees with the leader, so any clock that differs is wrong.
-	// ClockOffset is the absolute difference, and Progress is nil if the leader
-	// has no heartbeat from the member.
+	// Progress is nil if the leader has no heartbeat from the member.
 	for _, m := range e.Members {
 		if m.Progress != nil && m.Progress.ClockOffset.Std() > maxClockOffset {
 			offset := formatSpan(m.Progress.ClockOffset.Std())

@@ -13,15 +13,9 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file reports problems with mailbox databases. Mail is delivered only to
-// a database's active copy. If that copy dies, mail stays queued until the
-// leader or an administrator activates another, so anything that would prevent
-// a failover counts as a problem too.
-//
-// A copy is dead once a majority of the members find it unresponsive or unable
-// to store mail. A database is in state DatabaseActiveDead if its active copy
-// is dead but another isn't, and in state DatabaseNoCopy if all its copies are
-// dead.
+// This file reports problems with mailbox databases. If the active copy dies,
+// mail stays queued until the leader or an administrator activates another, so
+// anything that would prevent a failover counts as a problem too.
 //
 // Two things can be suspended: a database's queue, which stops delivery, and
 // automatic activation (the Suspended field of a database or copy), which stops
@@ -50,10 +44,10 @@ func (e *evaluator) evaluateDatabases() {
 	}
 }
 
-// evaluateSwitchover reports a switchover (a planned activation) that is in its
-// final phase, in which deliveries and logins are blocked until the users'
-// latest changes have replicated. That normally takes seconds, but can take up
-// to two minutes if the replication service isn't reporting.
+// evaluateSwitchover reports a switchover that is in its final phase, in which
+// deliveries and logins are blocked until the users' latest changes have
+// replicated. That normally takes seconds, but can take up to two minutes if
+// the replication service isn't reporting.
 func (e *evaluator) evaluateSwitchover(d *api.Database) {
 	deadline := d.Switchover // zero outside the final phase
 	if deadline <= e.now {
@@ -144,8 +138,8 @@ func (e *evaluator) reportStoppedDelivery(d *api.Database, why string) {
 			d.Name, verb, english.WordSeries(places, "and"))
 	}
 
-	// Queued mail bounces after message-expiration-timeout, which defaults to
-	// two days, so suggest acting well before then.
+	// Queued mail bounces after message-expiration-timeout, so suggest acting
+	// well before then.
 	if !e.isQueueSuspended(d) {
 		p.fixes = append(p.fixes,
 			advise("If the outage will last more than a day, suspend the queue", "mailraft queue suspend", "db/"+d.Name).
@@ -187,14 +181,11 @@ func (e *evaluator) evaluateCopies(d *api.Database) {
 }
 
 // evaluateFailoverCost reports a passive copy whose data-through time is
-// unknown. That is the time up to which the copy is known to have all delivered
-// mail, and a failover normally resubmits only later mail. Without it, a
-// failover has to resubmit everything in the Safety Net, and users could
-// receive days of duplicates.
+// unknown. Without it, a failover has to resubmit everything in the Safety Net,
+// and users could receive days of duplicates.
 func (e *evaluator) evaluateFailoverCost(d *api.Database, c api.DatabaseCopy) {
-	// Resends counts the mail that such a failover would resubmit. It's nil if
-	// the data-through time is known or there's no such mail, and for copies
-	// that are live or can skip duplicates (see view.ResubmitsAll).
+	// Resends is also nil for copies that are live or can skip duplicates (see
+	// view.ResubmitsAll).
 	wouldResubmitAll := c.Resends != nil
 	awaitsSeeding := c.Replication != nil && c.Replication.Unseeded // a new copy really does need all the mail; see reportUnseededCopy
 	// A server fault that stops replication already explains the unknown time.
@@ -277,7 +268,6 @@ func (e *evaluator) evaluateActivation(d *api.Database) {
 		if copyName != allCopies {
 			resume = mail.ShellCommand(resume, "--copy", copyName)
 		}
-		// mail.Prefix returns "" if its second argument is empty.
 		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
 		e.add(problem{
 			text:     "database " + d.Name + ": " + fault,

@@ -42,19 +42,12 @@
 //
 // # Terms
 //
-//   - A mailbox database is a group of mailboxes, with copies on one or more
-//     mailbox servers. Mail is delivered to the active copy. Making another
-//     copy active is an activation, or a failover if it's automatic.
+// See docs/reference/glossary.md for the general terms.
+//
 //   - A site is a database whose servers report on their own services
 //     (site.go). Each fault they report is a finding. It's unrelated to a
 //     member's Site.
-//   - The Safety Net is delivered mail that the members retain for a
-//     configurable hold time. After an activation, a resubmit request delivers
-//     again whatever the new active copy may be missing. A shortfall is mail
-//     that it couldn't restore.
-//   - A shard is a group of members that store the same mail.
-//   - A witness is a member that votes but doesn't accept or deliver mail. It
-//     only stores new mail as a stand-in for members that can't.
+//   - A shortfall is mail that a resubmit request couldn't restore.
 //   - A drained member has been taken out of service by an administrator. It
 //     still votes.
 package status

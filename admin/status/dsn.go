@@ -24,7 +24,7 @@ import (
 // reports the same problem, and it clears once the DSNs have been sent.
 
 // stuckDSNs summarizes the DSNs that notice-next-hop has failed to accept and
-// that have been queued for at least maxUnusable (15 minutes).
+// that have been queued for at least maxUnusable.
 type stuckDSNs struct {
 	count  int
 	oldest mail.Time

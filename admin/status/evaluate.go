@@ -13,9 +13,7 @@ import (
 )
 
 // This file turns the collected facts into what an administrator needs during
-// an outage: a headline, suggested commands, and the answers to three
-// questions. Is mail being accepted? Is it being delivered? Would it survive
-// the loss of a disk?
+// an outage: a headline, suggested commands, and the answers.
 //
 // Evaluation starts with the answers for a healthy cluster. The evaluator's
 // methods in the other files then add problems, each of which can make some
@@ -106,15 +104,13 @@ type facts struct {
 	siteRecords map[string]siteRecords // mailbox server reports by database; omits databases with none
 }
 
-// An evaluator collects the problems for one status. In the embedded Status,
-// Member is the local member (the one building the status), and Members lists
-// all of them.
+// An evaluator collects the problems for one status.
 type evaluator struct {
 	facts
 	*api.Status                // supplies the remaining inputs and receives the results
 	selfInfo    api.MemberInfo // the local member; empty if it isn't in the replicated state yet
-	shards      []api.Shard    // groups of members that store the same mail
-	sites       []*site        // databases whose mailbox servers send reports
+	shards      []api.Shard
+	sites       []*site // databases whose mailbox servers send reports
 	now         mail.Time
 	problems    []problem
 	symptoms    []problem // not listed, because a problem explains them, but they still affect the answers
@@ -137,8 +133,7 @@ func evaluate(st *api.Status, f facts) {
 		e.evaluateQuorum()
 		e.evaluateAcceptance()
 		// This rewrites the problems found so far, so it must come after those
-		// two. A member that can't reach most voters only knows that mail has
-		// stopped here, so "No" becomes "Not on" that member.
+		// two.
 		e.narrowAnswersIfIsolated()
 	case f.reports[st.Member.ID].RolledBack:
 		// The cluster only looks new because this member has set aside its

@@ -4,9 +4,8 @@ import (
 	"mailraft/admin/api"
 )
 
-// This file gives the wording and suggested fixes for each kind of finding,
-// which is a fault that a mailbox server's watchdog reports. servers.go decides
-// which findings to show and how serious they are.
+// This file gives the wording and suggested fixes for each kind of finding.
+// servers.go decides which findings to show and how serious they are.
 
 // part identifies a server component whose condition, such as "ok" or "not
 // responding", is shown in the status.
@@ -64,9 +63,8 @@ var (
 	}
 )
 
-// knownFindings describes every known kind of finding. advise takes a label and
-// a command, and withEffect adds a note on what to expect from running it. In
-// the kinds' names, a spool is a Postfix queue directory.
+// knownFindings describes every known kind of finding. In the kinds' names, a
+// spool is a Postfix queue directory.
 var knownFindings = map[api.FindingKind]findingInfo{
 	api.FindingPostfixDown: {
 		text: "Postfix is not responding", part: postfixPart, condition: failedCondition("not responding"),

@@ -6,11 +6,9 @@ import (
 	"mailraft/internal/metric"
 )
 
-// In a pair of mailbox servers, the watchdog on each server monitors Postfix,
-// HAProxy and Dovecot, and reports each failure as a finding, such as "Postfix
-// is not responding". This file formats findings for the console, for the
-// warnings shown before a switchover, and as metrics. See servers.go for how
-// they become problems in the status.
+// This file formats findings for the console, for the warnings shown before a
+// switchover, and as metrics. See servers.go for how they become problems in
+// the status.
 
 // describeFinding returns a description of f that omits the server's name.
 func describeFinding(f api.Finding) string {
@@ -62,8 +60,7 @@ func writeServerMetrics(w metric.Writer, st *api.Status) {
 		}
 	}
 
-	// The servers compare their settings and users with each other. Omit the
-	// metric until the first comparison has run, which sets its time (At).
+	// Omit the metric until the first comparison has run.
 	for _, d := range st.Databases {
 		if c := st.LatestComparison(d.Name); c.At != 0 {
 			w.Gauge("server_differences", "Differences between the servers that an administrator has not accepted.",

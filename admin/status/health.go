@@ -137,10 +137,8 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	d, ok := v.Database(req.PathValue("database"))
 	name := req.PathValue("copy")
 	// A copy is draining while a planned switchover is moving users away from
-	// it. PendingSwitchover returns the switchover's deadline, or zero if
-	// there's none or it has passed. We go by the time of the last applied log
-	// entry, which stands still without a quorum, so a stale result ignores
-	// switchovers.
+	// it. We go by the time of the last applied log entry, which stands still
+	// without a quorum, so a stale result ignores switchovers.
 	isSwitchingOver := isCurrent && d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
 	// A copy also drains briefly after any activation replaces it.
 	// d.ActivatedAt is in cluster time, which may be far ahead of our clock.

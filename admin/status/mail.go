@@ -15,10 +15,9 @@ import (
 )
 
 // This file reports problems that delay accepted mail or put it at risk, such
-// as unavailable destinations, suspended queues and stuck messages. A
-// destination is a mailbox database or another mail server, and each has its
-// own queue. A member reports a destination as unusable while all its delivery
-// attempts there are failing.
+// as unavailable destinations, suspended queues and stuck messages. A member
+// reports a destination as unusable while all its delivery attempts there are
+// failing.
 
 // How long each of these conditions must last before we report it. Short delays
 // are normal.
@@ -145,7 +144,6 @@ func (e *evaluator) evaluateDestinations() {
 			p.critical = true
 			p.stoppedDatabases = []string{d.Name}
 			p.stoppedSince = u.Since
-			// ActiveCopy returns the zero value if the database has none.
 			if active := d.ActiveCopy(); active.Name != "" {
 				p.fixes = append(adviseRepairingCopy(active, deliveryResumesText), p.fixes...)
 			}
@@ -163,7 +161,6 @@ func unusableKey(member string, queue mail.QueueKey) string {
 }
 
 // isReceivingMail reports whether any member is currently delivering to queue's
-// destination. e.Flow.Out has the cluster-wide delivery rate for each
 // destination.
 func (e *evaluator) isReceivingMail(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(e.Flow.Out, func(f api.Outflow) bool { return f.Queue == queue && f.Rate > 0 })
@@ -332,11 +329,8 @@ func (e *evaluator) deliveredExcept(since mail.Time, databases []string) api.Sta
 func (e *evaluator) evaluateQueue() {
 	q := &e.Queue
 
-	// After an outage or clock jump, mail that was already queued doesn't
-	// bounce for being too old until GraceUntil, so that it has a fair chance
-	// of delivery. GraceUntil is zero once it has passed. Only mention this if
-	// the oldest queued message would otherwise expire before then. Oldest is
-	// its acceptance time, or zero if the queue is empty.
+	// Only mention the grace period if the oldest queued message would
+	// otherwise expire before it ends.
 	until := e.Boundary.GraceUntil
 	needsGrace := q.Oldest != 0 && q.Oldest.Add(e.MessageExpirationTimeout) < until
 	if needsGrace {
@@ -390,9 +384,6 @@ func (e *evaluator) evaluateUnprotectedMail() {
 		}
 	}
 
-	// A message's shadow server is the member that takes over if the one
-	// delivering it fails. FewHolders counts messages whose content isn't known
-	// to be on as many members as required.
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
 	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
 }

@@ -15,10 +15,6 @@ import (
 // member's report is evaluated, so the status covers the whole cluster no
 // matter which member builds it. For problems with the members as a group, such
 // as loss of quorum, see members.go.
-//
-// Corruption is detected by a periodic scan of all stored message content
-// (Scrub in the report), and repaired by fetching corrupt or missing content
-// from other members (Refill).
 
 const (
 	// certWarnPeriod is how far in advance we warn that a certificate will
@@ -51,11 +47,9 @@ func (e *evaluator) evaluateMemberReports() {
 	self := &e.Member
 	e.evaluateMember(self, &e.selfInfo)
 
-	// The leader delays resubmission while any member is under back pressure,
-	// meaning that its disk, memory or queue is nearly full. If the local
-	// member is under pressure itself (Number is 0 for the normal level), leave
-	// the warning to evaluatePressure, which runs for every member except a
-	// witness.
+	// The leader delays resubmission while any member is under back pressure.
+	// If the local member is under pressure itself, leave the warning to
+	// evaluatePressure, which runs for every member except a witness.
 	alreadyReported := self.Pressure.Number() != 0 && !e.selfInfo.Witness
 	if reason := e.LeaderView.RequestDelayReason; reason != "" && !alreadyReported {
 		e.warnWithKey("resubmission is delayed by back pressure",
@@ -75,15 +69,12 @@ func (e *evaluator) evaluateMemberReports() {
 func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 
-	// A notice describes an unusual condition, such as a slow disk. It can be
-	// about any member, so use n.Name rather than m.Name.
+	// A notice can be about any member, so use n.Name rather than m.Name.
 	for _, n := range m.Notices {
 		e.warnForMember(n.Name, n.Text)
 	}
 	e.evaluateCertificates(m, host)
 
-	// Faults are files, settings and listeners that are broken, or would be
-	// after a restart.
 	for _, fault := range m.Faults {
 		check := advise("Check the configuration on "+m.Name, "mailraft config check").on(host).withEffect("Shows the file and the error.")
 		e.warnForMember(m.Name, fault, check)
@@ -164,9 +155,7 @@ func (e *evaluator) evaluateCertificates(m *api.MemberStatus, host string) {
 	}
 }
 
-// evaluatePressure reports back pressure and the resource causing it. As a
-// member's disk, memory or queue fills up, it first delays resubmission (medium
-// pressure) and then stops accepting new mail (high pressure).
+// evaluatePressure reports back pressure and the resource causing it.
 func (e *evaluator) evaluatePressure(m *api.MemberStatus, host string) {
 	// The member's overall level is that of its scarcest resource.
 	level := m.Pressure.Level

@@ -32,9 +32,7 @@ import (
 //     that has (isKnownRunning).
 //
 // Looking up a member that hasn't responded in e.reports yields an empty
-// report, which has no lease and accepts no mail. In e.Boundary, VotersUp
-// counts the voters that aren't down, and Tolerance is how many more members
-// can fail without stopping mail.
+// report, which has no lease and accepts no mail.
 
 const (
 	restartCommand        = "systemctl restart mailraft" // also works if the process is hung
@@ -441,7 +439,7 @@ func (e *evaluator) reportVotersDown() {
 	case b.Tolerance > 0:
 		toleranceClause = fmt.Sprintf("and the cluster can tolerate losing %d more", b.Tolerance)
 		risk = fmt.Sprintf("The cluster can tolerate losing %d more.", b.Tolerance)
-	case len(e.shards) > 1: // the effect depends on the member's shard (a group that stores part of the mail)
+	case len(e.shards) > 1: // the effect depends on the member's shard
 		risk = "If another member fails, some or all mail may be delayed."
 	default:
 		risk = "If another member fails, mail will stop until one of them is back."

@@ -20,10 +20,6 @@ const reportsTimeout = 5 * time.Second
 // writeMetrics exports the status as Prometheus metrics, so that monitoring and
 // "mailraft status" agree about the cluster's health. The queue totals come
 // from a cached scan that may be up to a minute old.
-//
-// The arguments to w.Gauge are the metric's name, help text and value, followed
-// by label name/value pairs. Each call writes one time series, and the order of
-// the calls doesn't matter.
 func (r *Reporter) writeMetrics(w metric.Writer) {
 	ctx, cancel := context.WithTimeout(context.Background(), reportsTimeout)
 	defer cancel()
@@ -117,7 +113,6 @@ func writeLocalMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("raft_applied_index", "Last log index applied by the member.", float64(m.AppliedIndex))
 	w.Gauge("raft_lag_entries", "Log entries that the member has not applied yet.", float64(m.Lag))
 	w.Gauge("raft_log_bytes", "Size of the Raft log.", float64(m.LogBytes))
-	// The lease is the leader's permission to deliver mail.
 	w.Gauge("lease_seconds", "Time left on the member's lease, or 0 if it has none.", m.LeaseLeft.Std().Seconds())
 
 	w.Gauge("disk_free_bytes", "Free space on the data directory's disk.", float64(m.DiskFree))

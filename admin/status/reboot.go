@@ -9,11 +9,10 @@ import (
 
 // This file explains what's happening to users after a site's active mailbox
 // server has been rebooted or reverted to a snapshot, and how an administrator
-// can override it. A site is a mailbox database together with its servers.
-// Messages refer to a server by its Name, and commands by Copy, the name of its
-// database copy. Commands that move users off a rebooting or reverted server
-// use --force, so that users are moved even if the final sync between the
-// servers fails.
+// can override it. Messages refer to a server by its Name, and commands by
+// Copy, the name of its database copy. Commands that move users off a rebooting
+// or reverted server use --force, so that users are moved even if the final
+// sync between the servers fails.
 //
 // A passive copy's rating says how fit it is to take over. When the active
 // server reboots, the rating determines what happens (see
@@ -21,8 +20,8 @@ import (
 //
 //   - Ready: users would lose nothing by moving, so they're moved to the
 //     passive server. Afterward, a failback returns them to the copy they
-//     started on, called the designated copy. That's automatic unless its
-//     server was down for too long.
+//     started on (the designated copy). That's automatic unless its server was
+//     down for too long.
 //   - Impaired: the passive server is running but has problems, so users
 //     normally wait for the reboot. They fail over anyway if it takes too long,
 //     and may do so sooner if the active server is broken.

@@ -10,11 +10,9 @@ import (
 
 // This file warns about passive database copies that are falling behind.
 //
-// Mail is delivered to a database's active copy. The mailbox servers replicate
-// it to the passive copies, and the cluster only tracks their progress. After a
-// failover, any mail that the new active copy is missing is resubmitted from
-// the Safety Net. That only holds mail for a limited time, so failing over to a
-// copy that's too far behind would lose mail.
+// The mailbox servers replicate mail to the passive copies, and the cluster
+// only tracks their progress. The Safety Net only holds mail for a limited
+// time, so failing over to a copy that's too far behind would lose mail.
 //
 // There are two ways to know how current a copy is:
 //
@@ -50,7 +48,6 @@ func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 		})
 	}
 
-	// Seeding is the initial sync of a whole copy or of individual mailboxes.
 	// Waiting counts the mailboxes that await either seeding or an overdue
 	// sync, so don't report slow replication if seeding accounts for all of
 	// them. Seeding.Mailboxes may include failed mailboxes, but Waiting
@@ -113,8 +110,7 @@ func (e *evaluator) reportSeedingMailboxes(d *api.Database, c api.DatabaseCopy) 
 // behind.
 func (e *evaluator) evaluateReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	// Behind is the time since the copy was last known to be in sync. It
-	// doesn't cover individual mailboxes that lag further than the rest.
+	// Behind doesn't cover individual mailboxes that lag further than the rest.
 	isCopyBehind := r.Behind.Std() > time.Minute
 	isAnythingBehind := isCopyBehind || r.HasLaggingMailboxes()
 	isSlow := r.Waiting > 0 && isAnythingBehind

@@ -20,8 +20,7 @@ import (
 //
 // The scan also detects deliveries that are stuck without an error. A message
 // is overdue if its delivery to a mailbox database has been due for at least
-// maxOverdue (15 minutes), and the database hasn't received any mail for that
-// long either.
+// maxOverdue, and the database hasn't received any mail for that long either.
 
 // Queue size thresholds, in messages.
 const (
@@ -208,7 +207,6 @@ func (q *queueScan) addUnscannedDestinations(v *tables.View) {
 // rechecked.
 func countLostMessages(v *tables.View, maxMessages int) (n int) {
 	examined := 0
-	// The zero ID starts at the beginning.
 	for m := range v.Lost(mail.ID{}) {
 		if m.Lost() {
 			n++
@@ -238,27 +236,22 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	switch state {
 	case api.StateDeferred:
 		q.total.Deferred++
-	// No member that could deliver the message has its content.
 	case api.StateWaiting:
 		q.total.Waiting++
-	// The message was suspended because it caused internal errors.
 	case api.StatePoison:
 		q.total.Poison++
-	// The message is due for a delivery attempt.
 	case api.StateReady:
 		if database := q.overdueDatabase(m); database != "" {
 			q.overdue[database]++
 		}
 	}
 
-	// A recipient is unrouted if the directory no longer has a destination for it.
 	if m.Unrouted() {
 		q.total.Unrouted++
 	}
 	if m.Shadow == 0 { // no shadow server could take over delivery
 		q.total.NoShadow++
 	}
-	// The content is stored on fewer members than required.
 	if m.Risks.FewHolders {
 		q.total.FewHolders++
 	}
@@ -310,7 +303,7 @@ func (q *queueScan) addToMetricSums(m *tables.Message, state api.State) {
 }
 
 // addToDestinations counts m once for each destination that it has pending
-// recipients for. view.FlowQueue skips queues that have no destination server.
+// recipients for.
 func (q *queueScan) addToDestinations(m *tables.Message) {
 	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {

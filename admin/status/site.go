@@ -13,12 +13,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// In this package, a site is a mailbox database whose servers run
-// mailraft-host. (It's unrelated to the "site" setting, which labels a member's
-// location.) A site usually has two servers, each running Postfix, HAProxy, a
-// cluster member, and a Dovecot that holds one copy of the database. Both
-// HAProxies route mail clients to the active server. The passive server keeps a
-// replica of the mailboxes and takes over in a failover.
+// A site usually has two servers, each running Postfix, HAProxy, a cluster
+// member, and a Dovecot that holds one copy of the database. Both HAProxies
+// route mail clients to the active server. The passive server keeps a replica
+// of the mailboxes and takes over in a failover.
 //
 // The members can't tell on their own whether users can get to their mail, so
 // mailraft-host monitors the services on each server and reports each fault as
@@ -43,8 +41,8 @@ type site struct {
 // server combines a server's own report with what the cluster knows about it.
 //
 // If Silent is set, we have no usable report. The server then has no findings,
-// and Users (the result of testing Dovecot with a sample of users) isn't
-// UsersFailed, so it would look healthy to code that didn't check Silent.
+// and Users isn't UsersFailed, so it would look healthy to code that didn't
+// check Silent.
 type server struct {
 	*api.Server // the latest report, plus the fields shown in the status
 
@@ -87,10 +85,8 @@ func loadSiteRecords(v *tables.View) map[string]siteRecords {
 		}
 
 		r.rebootDeadline = failover.RebootDeadline(v.Tables, d, now)
-		// A failback is pending: a reboot or revert has moved users away from
-		// their usual (designated) copy, and they haven't moved back yet. The
-		// explanation refers to that copy's server by its member's name, if
-		// known.
+		// The explanation refers to the designated copy's server by its
+		// member's name, if known.
 		if d.Failback != nil {
 			server := failover.ServerLabelForCopy(d.Designated())
 			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
@@ -113,8 +109,8 @@ func (e *evaluator) buildSites() (sites []*site) {
 		}
 
 		s := &site{Database: d, siteRecords: records}
-		// d.Reported is the time of the replication service's last report,
-		// which is separate from the servers' reports.
+		// The replication service's reports are separate from the servers'
+		// reports.
 		hasSync := len(d.Copies) > 1 && d.Reported != 0
 		s.isSyncSilent = hasSync && e.now.Sub(d.Reported) > maxSyncSilence
 
@@ -163,9 +159,8 @@ func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.Serv
 		srv.ServerReport = r.Report
 	}
 
-	// Behind is how far the server's mailboxes lag. It stays nil for the active
-	// server, which has no Replication, and for a passive server that hasn't
-	// finished its initial sync (is unseeded).
+	// Behind stays nil for the active server, which has no Replication, and for
+	// a passive server that hasn't finished its initial sync.
 	if replication := c.Replication; replication != nil && !replication.Unseeded {
 		srv.Behind = &replication.Behind
 	}
@@ -238,8 +233,7 @@ func (e *evaluator) answerForSites(a *api.Answers) {
 }
 
 // answerMailAccess answers the question of whether a site's users can read
-// their mail, and on which server. The first argument to answerPartly completes
-// the short answer "Yes, but".
+// their mail, and on which server.
 func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
@@ -326,17 +320,15 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:
 		return answerUnknown(passive.Name + " is not reporting.")
-	// Impaired means degraded, but better than a dead server. Users are moved
-	// there if the active server crashes. If it just reboots, they wait up to
-	// ten minutes for it first.
+	// Users are moved to an impaired server if the active server crashes. If it
+	// just reboots, they wait up to ten minutes for it first.
 	case rating.Grade() == failover.Impaired:
 		return answerDegraded(unknownStartTime,
 			rating.Describe(passive.Name)+" If the active server rebooted, users would have to wait for it.")
 	case len(rating) > 0:
 		return answerDegraded(unknownStartTime, rating.Describe(passive.Name))
-	// Replication is set for every passive copy, and Stale means that it lags
-	// enough to need attention. Behind, used below, isn't nil either, because
-	// an unseeded copy has a problem in its rating.
+	// Replication is set for every passive copy. Behind, used below, isn't nil
+	// either, because an unseeded copy has a problem in its rating.
 	case s.isSyncSilent || passive.copyStatus.Replication.Stale:
 		return answerDegraded(unknownStartTime, "The mailboxes on "+passive.Name+" are far behind.")
 	}

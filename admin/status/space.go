@@ -106,10 +106,8 @@ func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {
 		return append(fixes, adviseReplacing("Or rejoin it with an empty disk, since the other members have its mail", witness.Name))
 	}
 
-	// With reject-message-on-shadow-failure set (RequiresShadow), a message is
-	// only accepted once Holders disks have stored it. If too few have free
-	// space, the administrator may prefer to risk storing mail on a single
-	// disk.
+	// If too few disks have free space, the administrator may prefer to risk
+	// storing mail on a single disk.
 	tooFewDisks := countVotersWithSpace(e.Members) < e.Boundary.Holders
 	if e.RequiresShadow() && tooFewDisks {
 		fixes = append(fixes,

@@ -17,14 +17,8 @@ import (
 // stores every message, so a quorum doesn't guarantee that all mail can be
 // delivered or would survive a disk failure.
 //
-//   - A shard is a group of members that store the same messages. Its Members
-//     excludes retired (removed or replaced) members, so it's empty if only
-//     those are left. Running also excludes those that are down.
-//   - A stand-in stores new mail for a shard that has too few members running.
-//     It's either the witness, which belongs to no shard, or a member of
-//     another shard.
-//   - Mail is stranded if its shard's running members don't have it and can't
-//     fetch it, so it can only be on a member that's down.
+// Mail is stranded if its shard's running members don't have it and can't fetch
+// it, so it can only be on a member that's down.
 
 // evaluateShards adds problems for shards whose mail is unavailable or on only
 // one disk.
@@ -32,7 +26,7 @@ func (e *evaluator) evaluateShards() {
 	isSharded := !e.IsUnsharded() // otherwise, the quorum checks cover members that are down or missing
 	for _, s := range e.shards {
 		// A new member doesn't protect the shard's older mail until it has
-		// finished fetching (backfilling) it from the others.
+		// finished backfilling it.
 		backfilled := slices.DeleteFunc(slices.Clone(s.Members), func(m *api.MemberInfo) bool { return e.isBackfilling[m.ID] })
 
 		var p problem
@@ -61,11 +55,9 @@ func (e *evaluator) evaluateShards() {
 func (e *evaluator) reportShardDown(s api.Shard) {
 	p := problem{text: fmt.Sprintf("no member of shard %d is running", s.Number)}
 
-	// A non-voter hasn't started accepting mail yet. m.Drained is the time when
-	// a draining member finished handing its mail over, or zero.
+	// A non-voter hasn't started accepting mail yet.
 	mayHaveMail := func(m *api.MemberInfo) bool { return isVoter(m.Role) && m.Drained == 0 }
-	// Queue.Waiting counts the queued messages, in any shard, whose content no
-	// running member has. They may be this shard's.
+	// Queue.Waiting covers all shards, so the messages may be this shard's.
 	mailWaitsForContent := e.Queue.Waiting > 0
 	if mailWaitsForContent || slices.ContainsFunc(s.Members, mayHaveMail) {
 		effect := "Its mail is waiting for " + cmp.Or(english.WordSeries(namesOf(s.Members), "or"), "missing message content") + "."

@@ -13,16 +13,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file builds the API's descriptions of mailbox databases. A database has
-// one active copy, which receives its mail, and any number of passive copies. A
-// passive copy's data-through time is the time up to which it's known to be in
-// sync.
-//
-// After a failover, mail that the new active copy is missing is resubmitted
-// from the Safety Net, which keeps delivered mail for a limited period called
-// the hold time. A copy that's further behind than that would lose mail. Much
-// of the description is therefore about whether each copy is safe to fail over
-// to.
+// This file builds the API's descriptions of mailbox databases. Much of the
+// description is about whether each copy is safe to fail over to.
 
 // Databases returns an iterator over the descriptions of all databases.
 func Databases(v *tables.View) iter.Seq[api.Database] {
@@ -54,8 +46,6 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		WipedMailboxes: d.WipedMailboxes,
 	}
 
-	// If the users were moved to another copy temporarily, as for a reboot,
-	// Designated is the one they'll return to.
 	if d.Failback != nil {
 		doc.Designated = d.Failback.Copy
 	}
@@ -79,10 +69,9 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		if c.Name != d.Active {
 			described.Replication = describeReplication(v, d, c)
 		}
-		// Exceptions are mailboxes that are behind the rest. If there are any,
-		// c.DataThrough is the time of the one furthest behind. Show the time
-		// for the other mailboxes instead, since the exceptions are described
-		// separately.
+		// If there are exceptions, c.DataThrough is the time of the one
+		// furthest behind. Show the time for the other mailboxes instead, since
+		// the exceptions are described separately.
 		if r := d.ReplicationOf(c.Name); r.Exceptions != nil {
 			described.DataThrough = r.HealthyThrough
 		}
@@ -96,9 +85,9 @@ func Database(v *tables.View, d tables.Database) api.Database {
 }
 
 // explainSlowFailover returns the reason why d would have to wait for the
-// failover-after parameter (30s by default) if its active copy's host died,
-// rather than the shorter host-failover-after (6s). It returns "" if the
-// shorter wait applies, or if host failures aren't relevant to d.
+// failover-after parameter if its active copy's host died, rather than the
+// shorter host-failover-after. It returns "" if the shorter wait applies, or if
+// host failures aren't relevant to d.
 func explainSlowFailover(v *tables.View, d tables.Database) string {
 	// WasInSync is always false for the active copy.
 	isInSync := func(c tables.Copy) bool { return failover.WasInSync(d, c, v.Tables.Applied().Time) }
@@ -121,9 +110,9 @@ const (
 	// With the default parameters, that makes it stale when it's about six
 	// hours behind.
 	staleDivisor = 8
-	// minLiveStaleLag is the lowest staleness threshold for a live
-	// (continuously replicated) copy. A live copy counts as in sync whenever
-	// it's healthy, but that's only recorded once a minute.
+	// minLiveStaleLag is the lowest staleness threshold for a live copy. A live
+	// copy counts as in sync whenever it's healthy, but that's only recorded
+	// once a minute.
 	minLiveStaleLag = 3 * time.Minute
 )
 
@@ -145,10 +134,6 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 
 	since := now                    // when the copy started falling behind
 	staleLag := hold / staleDivisor // lag beyond which it's stale
-	// missing.Through is the copy's data-through time, ignoring exceptions, or
-	// zero if it's unknown. If it's known, a failover would resubmit mail from
-	// missing.At, which is earlier by a safety margin, and BeyondSafetyNet
-	// means that some of that mail has already expired.
 	missing := failover.ResubmitStartFor(v.Tables, d, c.Name, 0 /* use the recorded time */, now)
 	if missing.Through != 0 {
 		since = missing.Through
@@ -179,8 +164,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
 	r.Exceptions, r.Seeding = record.Exceptions, record.Seeding
 	// Compute the equivalent of LossFrom for the exceptions, ignoring disabled
-	// accounts. HasLaggingMailboxes means that at least one exception is enabled, and
-	// Named[0] is the enabled one that's furthest behind.
+	// accounts. Named[0] is the enabled exception that's furthest behind.
 	if r.HasLaggingMailboxes() && len(r.Exceptions.Named) > 0 && r.Exceptions.Named[0].Through != 0 {
 		start := failover.ResubmitStartFor(v.Tables, d, c.Name, r.Exceptions.Named[0].Through, now).At
 		r.ExceptionsLossFrom = max(start, v.Settings().Boundary.Created).Add(hold)
@@ -199,9 +183,9 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 
 // ResubmitsAll reports whether failing over to c would resubmit the entire
 // Safety Net and possibly duplicate mail that c already has. This happens if
-// c's data-through time is unknown. It's always false for live (continuously
-// replicated) copies, for Maildir copies, which detect duplicates, and for
-// copies that can be checked over IMAP.
+// c's data-through time is unknown. It's always false for live copies, for
+// Maildir copies, which detect duplicates, and for copies that can be checked
+// over IMAP.
 func ResubmitsAll(v *tables.View, d tables.Database, c tables.Copy) bool {
 	skipsDuplicates := c.IMAP != "" || strings.HasPrefix(c.Addr, "maildir:")
 	if c.Name == d.Active || c.Live || skipsDuplicates {

@@ -12,9 +12,8 @@
 // rather than the local clock. A mail.Time or mail.Duration is in milliseconds,
 // and a zero time means unset.
 //
-// A message is active while it has pending recipients. Once finished, it's kept
-// in the Safety Net for the hold time, so that a resubmit request can deliver
-// it again. Unless it selects messages by ID, the request scans each database's
+// A message is active while it has pending recipients, and finished after that.
+// Unless a resubmit request selects messages by ID, it scans each database's
 // deliveries in time order. A tracking record is a message's history without
 // its content, which members keep separately from the replicated state.
 package view

@@ -17,9 +17,7 @@ import (
 //
 // A member is shown as down if the state says so, or if it has been unreachable
 // for downThreshold and doesn't report that it's accepting mail. The list
-// includes retired members, which have been removed or replaced but are still
-// referenced by messages, and draining members, which are handing their
-// messages over to the others.
+// includes retired and draining members.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	self := reports.Own()
 	// If the leader didn't reply, leader is the zero value and progress is empty.
@@ -172,9 +170,8 @@ func memberState(m tables.Member, unreachable bool) api.MemberState {
 	return api.MemberUp
 }
 
-// LostDiskGaps returns the periods for which delivered mail is missing from a member's
-// Primary Safety Net (its own store of the mail it delivered) because its disk
-// was lost.
+// LostDiskGaps returns the periods for which delivered mail is missing from a
+// member's Primary Safety Net because its disk was lost.
 func LostDiskGaps(v *tables.View) (list []api.Gap) {
 	for f := range v.RecentlyLostMembers() {
 		list = append(list, describeGap(f))

@@ -11,10 +11,6 @@ import (
 // This file builds the API's descriptions of stored messages. Message returns
 // the summary used in lists. Detail adds the recipients and history, which are
 // only included for a single message or on request.
-//
-// Each message has a primary server, the member that delivers it, and a shadow
-// server, which keeps a second copy. Its holders are members that have stored
-// its content.
 
 // LookupMessage returns the message with the given ID. If there is none, it
 // returns a not-found error that suggests possible reasons.
@@ -30,16 +26,10 @@ func LookupMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 
 // StateOf returns m's state as shown in the API, such as api.StateReady. If
 // several states apply, the first case below wins.
-//
-// A message is active while it has pending recipients, and then moves to the
-// Safety Net. An active message isn't delivered while m.Suspension is set,
-// either by an administrator, by a mail filter's quarantine, or because the
-// message is poison (it causes internal errors).
 func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
 	case !m.Active():
 		return api.StateSafetyNet
-	// No member that could deliver m has its content.
 	case m.WaitsForContent():
 		return api.StateWaiting
 	case m.IsSuspended(tables.AsPoison):
@@ -83,9 +73,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		Request:         RequestID(m.Request),
 		Parent:          m.Parent,
 		FewHolders:      m.Risks.FewHolders,
-		// The shadow server acknowledges a message when it learns that it's
-		// finished, and keeps it in its own Safety Net from then on.
-		Acknowledged: m.Status == tables.StatusAcknowledged,
+		Acknowledged:    m.Status == tables.StatusAcknowledged,
 	}
 
 	for i := range m.Recipients {

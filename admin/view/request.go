@@ -11,13 +11,7 @@ import (
 )
 
 // Request describes a resubmit request, including its progress and estimated
-// time remaining.
-//
-// A resubmit request searches the Safety Net for delivered mail and delivers it
-// again. Each message there is kept by two members: the primary server that
-// delivered it, and a shadow server. If the primary can't resubmit a message,
-// the shadow server does, and it's counted in a child request called a shadow
-// request. A parent's Counts exclude those of its children.
+// time remaining. Its Counts exclude those of its shadow requests.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
 	doc := api.Request{
 		ID:            r.Name(),
@@ -28,13 +22,12 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		CorrelationID: r.Correlation,
 		Activation:    r.Activation,
 		// Again means that mail is sent even if the mailbox already has it.
-		Again:   r.AllowDuplicates,
-		Rate:    r.Rate,
-		Reason:  r.Reason,
-		By:      r.By,
-		Created: r.Created,
-		Ended:   r.Ended,
-		// BackPressure means that overload suspended the request.
+		Again:         r.AllowDuplicates,
+		Rate:          r.Rate,
+		Reason:        r.Reason,
+		By:            r.By,
+		Created:       r.Created,
+		Ended:         r.Ended,
 		BackPressure:  r.ByBackPressure,
 		StateReason:   r.StateReason,
 		StateBy:       r.StateBy,
@@ -127,8 +120,7 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 	return plan
 }
 
-// requestFilter describes the mail that r selects. UnrestoredRequest, if set,
-// limits it to the mail that an earlier request failed to redeliver.
+// requestFilter describes the mail that r selects.
 func requestFilter(r tables.Request) api.RequestFilter {
 	return api.RequestFilter{
 		IDs:        r.IDs,
@@ -166,10 +158,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		c.ServedBy = append(c.ServedBy, api.ServedBy{Member: n.Name(s.Member), SafetyNet: net, Count: s.Count})
 	}
 
-	// List the reasons why matching deliveries weren't resubmitted. Either this
-	// request already sent the message or another is sending it (Underway), or
-	// the mailbox has since moved to another database, been removed, or become
-	// an external address (Outside) or an alias.
+	// List the reasons why matching deliveries weren't resubmitted.
 	for _, l := range []api.LeftOut{
 		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway}, // AlreadySent includes Underway
 		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
@@ -248,8 +237,6 @@ func scanProgress(v *tables.View, r tables.Request) float64 {
 	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" && !r.Returned {
 		end = d.At
 	}
-	// r.Scanned is set once the scan has finished. Until then, r.Position is
-	// the delivery time that it has reached.
 	if r.Scanned || end <= start {
 		return 1
 	}

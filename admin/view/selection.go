@@ -43,8 +43,7 @@ type Selection struct {
 
 	isTracking       bool // matching tracking records; see NewTrackingSelection
 	byRecipientState bool // States is a recipient-level condition; see ForRecipientsOf
-	// The filter's compiled text conditions. s.recipient and s.reason are
-	// regular expressions, or nil if the filter has no such condition.
+	// The filter's compiled text conditions.
 	patterns
 }
 
@@ -84,8 +83,7 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 }
 
 // NewTrackingSelection is like NewSelection, but is for matching tracking
-// records, the history that members keep after a message has been deleted or
-// rejected. Use it with Match rather than Messages, which only scans the
+// records. Use it with Match rather than Messages, which only scans the
 // replicated state. It includes finished messages by default.
 //
 // The selection ignores three conditions, which the caller must check itself.
@@ -187,8 +185,7 @@ func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tab
 }
 
 // activeByID returns the unfinished messages in ID order. The index has a
-// separate sorted list for each primary server (the member that delivers a
-// message), so this is a k-way merge.
+// separate sorted list for each primary server, so this is a k-way merge.
 func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		type head struct {
@@ -229,9 +226,8 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 func (s *Selection) Match(m *tables.Message) bool {
 	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
-	// matchTexts checks the sender, user, subject and other text conditions
-	// that apply to the whole message. s.Client can be the client's IP address,
-	// or the user or network that its disk space was charged to (Trace.Client).
+	// s.Client can be the client's IP address, or the user or network that its
+	// disk space was charged to (Trace.Client).
 	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),

@@ -106,9 +106,8 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	if len(proxies) == 0 && cells["proxies"] != "" {
 		r.fail("%s has %q instead of its addresses; export them as a space-separated list", address, cells["proxies"])
 	}
-	// Keep going after a failure, to report the row's other problems too.
-	// parseAddresses strips "SMTP:" prefixes and drops duplicates. The main
-	// address comes first in addresses, followed by its aliases.
+	// Keep going after a failure, to report the row's other problems too. The
+	// main address comes first in addresses, followed by its aliases.
 	x := record{
 		addresses: r.parseAddresses(slices.Concat([]string{address}, splitCell(cells["aliases"]), proxies)),
 		targets:   r.parseAddresses(splitCell(cells["members"])),

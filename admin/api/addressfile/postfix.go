@@ -11,8 +11,7 @@ import (
 
 // This file parses Postfix's recipient and alias tables, so a site can migrate
 // to mailraft using its existing lists. Problems are reported against r.line,
-// so set it before handling each entry. parseAddress reports invalid addresses
-// itself, and adds the default domain to a bare username.
+// so set it before handling each entry.
 
 // logicalLine is one entry in a Postfix table, with any continuation lines joined.
 type logicalLine struct {
