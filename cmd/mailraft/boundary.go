@@ -13,10 +13,6 @@ import (
 
 // boundaryCommand returns the "boundary" commands, which manage the cluster
 // itself: its members, its certificates and remote CLI access.
-//
-// In the help text, nowFlag's argument follows "do not wait for", and
-// confirmFlag's arguments fill in "NAME of the ..., to accept that ...". A word
-// in backquotes is the placeholder for a flag's value.
 func boundaryCommand() *cli.Command {
 	group := newGroup("boundary", "manage cluster membership and remote access",
 		newQuery("members", "list cluster members", noArguments, listMembers),
@@ -30,8 +26,6 @@ func boundaryCommand() *cli.Command {
 				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.ChangeRequest{})
 			}),
 		boundaryJoinCommand(),
-		// Each of these takes a member's NAME, and copies its flags into an
-		// api.MemberRequest, which documents their effects.
 		memberChangeCommand(ops.Drain, "stop accepting mail on a member and hand over its messages to the other members",
 			nowFlag("two other members to be ready to accept mail")),
 		memberChangeCommand(ops.Undrain, "return a drained member to service and cancel any pending removal"),
@@ -64,8 +58,7 @@ func boundaryCommand() *cli.Command {
 	return group
 }
 
-// boundaryTokenCommand returns "boundary token". A join token is a short-lived
-// secret that a new host exchanges for a certificate.
+// boundaryTokenCommand returns "boundary token".
 func boundaryTokenCommand() *cli.Command {
 	return newChange("token", "create a join token for another host",
 		noArguments, createToken,
@@ -185,9 +178,8 @@ func newestFormat(m api.MemberInfo) any {
 	return m.Progress.Format
 }
 
-// memberHeader returns the table header for [memberRow]. The shard column shows
-// which group of members stores the same mail. It's omitted if the cluster has
-// a single shard and no witness.
+// memberHeader returns the table header for [memberRow]. The shard column is
+// omitted if the cluster has a single shard and no witness.
 func memberHeader(st *api.Status) string {
 	if st.IsUnsharded() {
 		return "member\tstate\trole\tsite\tsmtp\tbehind\tsince"
@@ -195,11 +187,10 @@ func memberHeader(st *api.Status) string {
 	return "member\tstate\trole\tshard\tsite\tsmtp\tbehind\tsince"
 }
 
-// memberRow returns the columns shared by "status" and "boundary members".
-// st.Member is the member that responded to our request. The "behind" column
-// compares its Raft commit index with the last entry that m had applied,
-// according to the leader. m.Progress is nil if the leader didn't respond or
-// has no report from m.
+// memberRow returns the columns shared by "status" and "boundary members". The
+// "behind" column compares its Raft commit index with the last entry that m had
+// applied, according to the leader. m.Progress is nil if the leader didn't
+// respond or has no report from m.
 func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) cells {
 	behind := "-"
 	if commit := st.Member.CommitIndex; m.Progress != nil {

@@ -25,14 +25,12 @@ func boundaryCACommand() *cli.Command {
 		newQuery("show", "show the CA and its rotation status", noArguments, showCA),
 		rotationStep(ops.Rotate, "create a new CA; members renew their certificates once they all trust it"),
 		rotationStep(ops.Finish, "stop trusting the old CA once all members have renewed their certificates",
-			// The flag's help text is "do not wait for " followed by this phrase.
 			nowFlag("lagging members; they will have to rejoin")),
 	)
 }
 
 // showCA prints the current CA and each member's progress in a rotation: the
-// newest CA that it trusts, and the one that signed its certificate. CAs are
-// identified by their pin, a hash of the public key.
+// newest CA that it trusts, and the one that signed its certificate.
 func showCA(s *session) error {
 	ca, err := get[api.CAInfo](s, "/v1/ca", nil)
 	if err != nil {

@@ -80,8 +80,8 @@ func (s *setup) fillHostSettings(draft *config.Draft) error {
 }
 
 // detectFQDN returns the fully qualified form of the system hostname, prompting
-// for it if the resolver doesn't know the domain. A witness (a member that
-// votes but doesn't accept or deliver mail) can make do with the short name.
+// for it if the resolver doesn't know the domain. A witness can make do with
+// the short name.
 func (s *setup) detectFQDN(systemHostname string) (string, error) {
 	hasDomain := func(name string) bool { return strings.Contains(name, ".") && !strings.HasPrefix(name, "localhost") }
 	if hasDomain(systemHostname) {

@@ -72,11 +72,7 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 		return st, err
 	}
 
-	// The member's files must belong to the owner of the data directory. If
-	// we're root and that's another user, as is usual under systemd,
-	// ensureMember runs "mailraft boundary" with args as that user. Otherwise it
-	// calls the function below. It does neither if an earlier run created the
-	// member.
+	// ensureMember uses args if it has to run as the data directory's owner.
 	args := []string{"init", "--name", name}
 	for _, setting := range s.Parameters {
 		args = append(args, "--set", setting)
@@ -92,7 +88,6 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 // inviteMembers creates join tokens for the other hosts and prints them, along
 // with the command to run there. st is the new member's status.
 func (s *setup) inviteMembers(st api.Status) error {
-	// A token works once unless Uses is set.
 	result := s.result()
 	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{Uses: 2}, token: &result.MemberToken}}
 	if s.Bool("with-witness") {

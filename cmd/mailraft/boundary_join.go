@@ -36,8 +36,7 @@ func boundaryJoinCommand() *cli.Command {
 func joinBoundary(base *session) error {
 	s := newSetup(base)
 	// Only prompt once. The token may be needed more than once, because
-	// prepareConfig checks whether it's for a witness, a member that needs no
-	// SMTP port.
+	// prepareConfig checks whether it's for a witness.
 	s.Peer, s.loadToken = base.argument, sync.OnceValues(base.readToken)
 	for _, addr := range s.peers() {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
@@ -77,7 +76,6 @@ func (s *setup) peers() []string { return strings.Split(strings.ReplaceAll(s.Pee
 // and the host has a systemd unit for the member, it also starts the member and
 // returns its status. Otherwise the status is empty.
 func (s *setup) join() (st api.Status, err error) {
-	// This sets s.useSystemd and s.memberExists.
 	if err := s.prepareConfig(s.checkSameCluster); err != nil {
 		return st, err
 	}
@@ -87,10 +85,8 @@ func (s *setup) join() (st api.Status, err error) {
 		}
 	}
 
-	// The member's files must belong to the owner of the data directory.
-	// ensureMember normally just calls joinAnyPeer. If we're root and another
-	// user owns the directory, it runs "mailraft boundary join" as that user
-	// instead, with the token on standard input.
+	// If ensureMember has to run the command as the data directory's owner, it
+	// passes the token on standard input.
 	err = s.ensureMember([]string{"join", s.Peer, "--timeout", s.Duration("timeout").String()}, s.Token, s.joinAnyPeer)
 	if err != nil || !s.useSystemd {
 		return st, err

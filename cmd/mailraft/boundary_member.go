@@ -17,9 +17,8 @@ import (
 // This file implements the "boundary" subcommands that act on a single member,
 // and the notes column of "boundary members".
 
-// memberChangeCommand returns a command that applies op (drain, undrain, remove or
-// set) to one member. To drain a member is to stop it from accepting mail and
-// hand its messages to the other members.
+// memberChangeCommand returns a command that applies op (drain, undrain, remove
+// or set) to one member.
 //
 // flags lists the flags that op supports. Reading any other flag yields its
 // zero value, which lets all four commands share one action. See
@@ -93,9 +92,6 @@ func memberNote(now mail.Time, m api.MemberInfo) string {
 	if m.RemainingMessages > 0 {
 		parts = append(parts, countItems(m.RemainingMessages, "message")+" left")
 	}
-	// The member once lost its disk, and with it the delivered mail that it was
-	// keeping for resubmission (its Primary Safety Net). Other members kept
-	// their copies.
 	if m.Gap != nil {
 		parts = append(parts, "lost Safety Net mail delivered before "+formatTime(m.Gap.Until))
 	}

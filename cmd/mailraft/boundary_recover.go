@@ -97,8 +97,7 @@ const maxMissingContentRows = 10
 // printRecovery prints what the administrator needs to know before confirming:
 // where this member's Raft log ends, which messages it has no content for
 // (r.Unstored), and what we know about the members that the recovery removes
-// (r.Lost). In r, "active" means not yet delivered. The generation is a number
-// that increases with each recovery.
+// (r.Lost). In r, "active" means not yet delivered.
 func printRecovery(w screen, r recovery.Recovery) {
 	// r.Done is also set if an earlier run did the recovery, and has therefore
 	// removed the lost members already.
@@ -147,8 +146,6 @@ func printRecovery(w screen, r recovery.Recovery) {
 }
 
 // printMissingContent lists the first few messages whose content may be lost.
-// Each is either undelivered, or already delivered and kept only for
-// resubmission (in the Safety Net).
 func printMissingContent(w screen, messages []api.Unstored) {
 	if len(messages) == 0 {
 		return

@@ -144,10 +144,9 @@ func (s *setup) prepareConfig(checkPeers func() error) error {
 	return nil
 }
 
-// isWitness reports whether the join token is for a witness, a member that
-// votes but doesn't accept or deliver mail. A witness doesn't need an SMTP port
-// or a fully qualified hostname. We ignore token errors here, since join
-// reports them later.
+// isWitness reports whether the join token is for a witness. A witness doesn't
+// need an SMTP port or a fully qualified hostname. We ignore token errors here,
+// since join reports them later.
 func (s *setup) isWitness() bool {
 	if s.memberExists {
 		return s.id.Witness
@@ -234,7 +233,6 @@ func (s *setup) ensureMember(args []string, input string, create func() (*datadi
 	if err != nil {
 		return err
 	}
-	// owner is nil if we aren't root, or if root owns the directory.
 	if owner == nil {
 		s.id, err = create()
 		return err

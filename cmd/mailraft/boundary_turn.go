@@ -25,11 +25,11 @@ func boundaryAwaitTurnCommand() *cli.Command {
 		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
 }
 
-// Cluster time, the clock that all members share, is divided into turns.
-// They're assigned round-robin in member ID order, so with three members, each
-// gets 30 seconds out of every 90. A member may only restart early in its turn,
-// so that the next member has time to notice that it's down. Unlike a lock, a
-// turn can't be left held by a crashed member.
+// Cluster time is divided into turns. They're assigned round-robin in member ID
+// order, so with three members, each gets 30 seconds out of every 90. A member
+// may only restart early in its turn, so that the next member has time to
+// notice that it's down. Unlike a lock, a turn can't be left held by a crashed
+// member.
 const (
 	turnLength    = 30 * time.Second
 	restartWindow = 10 * time.Second // a restart may only begin within this time of the turn's start
@@ -105,8 +105,7 @@ const noQuorumSeen = -1
 func isReadyVoter(m *api.MemberInfo) bool {
 	// A stopped member is still reported as up for a few seconds, so we also
 	// require that it responded to this status request. Refill is non-nil only
-	// if it did; its contents don't matter here. Refusal is the member's reason
-	// for not accepting mail, if any.
+	// if it did; its contents don't matter here.
 	isRunning := m.State == api.MemberUp && m.Refill != nil
 	return isRunning && m.Refusal == nil && m.Role != api.RoleNonVoter
 }
@@ -124,8 +123,8 @@ func countOthersReady(st api.Status) (n int) {
 
 // canSpare reports whether the cluster can accept and deliver mail without the
 // member that reported st. That takes a majority of the voters, and another
-// ready member in the same shard (the group of members that store the same
-// mail). If the member is alone in its shard, there's nobody to wait for.
+// ready member in the same shard. If the member is alone in its shard, there's
+// nobody to wait for.
 func canSpare(st api.Status) bool {
 	isSelf := func(m *api.MemberInfo) bool { return m.ID == st.Member.ID }
 	isReadyOther := func(m *api.MemberInfo) bool { return !isSelf(m) && isReadyVoter(m) }

@@ -99,7 +99,6 @@ func showConfig(s *session) error {
 // testAlert implements "config test-alert". It prints one result per
 // destination and exits with a failure status if any of them failed.
 func testAlert(s *session) error {
-	// post fills in the request's fields, including the one for --dry-run.
 	t, err := post[api.AlertTest](s, "/v1/alerts/test", nil, &api.ChangeRequest{})
 	if err != nil {
 		return err

@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A daemonHandle controls a running member or frontend (SMTP proxy). It lets
-// [runDaemon] handle reloads and systemd notifications the same way for both.
+// A daemonHandle controls a running member or frontend. It lets [runDaemon]
+// handle reloads and systemd notifications the same way for both.
 type daemonHandle struct {
 	stop    func()
 	ready   <-chan struct{} // closed once the daemon accepts mail, or can't without an administrator's help

@@ -16,11 +16,8 @@ import (
 // databaseCommand returns the "database" commands, which manage the mailbox
 // databases that the cluster delivers to.
 //
-// A database is a group of mailboxes, stored in one or more copies on mailbox
-// servers. Mail is delivered to the active copy. Activating another copy
-// resubmits the mail that it may be missing: everything delivered since its
-// data-through time (when it was last known to be in sync), minus its replay
-// lag (a deliberate replication delay) and its slack (a safety margin).
+// Activating another copy resubmits everything delivered since its data-through
+// time, minus its replay lag and its slack (a safety margin).
 func databaseCommand() *cli.Command {
 	copies := listFlag("copy",
 		"`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
@@ -135,10 +132,10 @@ func parseCopy(s *session, text string) (api.Copy, error) {
 	return c, err
 }
 
-// changeDatabase applies op to the database named by the first argument
-// (s.argument) and prints the result. copies are the copies that op adds,
-// changes or selects. It also sends --verify, --test-mailbox and --confirm if
-// the command has them and they were given.
+// changeDatabase applies op to the database named by the first argument and
+// prints the result. copies are the copies that op adds, changes or selects. It
+// also sends --verify, --test-mailbox and --confirm if the command has them and
+// they were given.
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
 	req := api.DatabaseRequest{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
 	if s.IsSet("verify") {
@@ -295,7 +292,6 @@ func showDatabase(s *session) error {
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))
 	}
-	// Replication has set aside possibly lost mail for an administrator to review.
 	if d.Quarantine != nil {
 		s.println(api.DescribeQuarantine(d.Quarantine))
 	}
@@ -316,7 +312,6 @@ func showDatabase(s *session) error {
 		if r := c.Replication; r != nil && r.Failures > 0 {
 			s.printf("copy %s: %s\n", c.Name, r.DescribeFailures()+r.DescribeFailoverLoss(one.Time))
 		}
-		// Exceptions are mailboxes that are behind the rest of the copy.
 		if r := c.Replication; r != nil && r.Exceptions != nil {
 			s.printf("copy %s: %s\n", c.Name, localizeTimes(api.DescribeExceptions(r.Exceptions)))
 		}

@@ -8,11 +8,6 @@ import (
 )
 
 // activateCopy implements "database activate", a manual switchover or failover.
-// It makes another copy of a mailbox database the active one, which receives
-// its mail. The cluster then creates a resubmit request, which redelivers any
-// mail that the new active copy may be missing. --data-through gives the time
-// up to which that copy has all mail, and --force switches even if the latest
-// changes can't be replicated first.
 //
 // With --away-from or --back-to, the command moves all of a server's databases
 // instead, for example for maintenance.
@@ -40,14 +35,11 @@ func activateCopy(s *session) error {
 		return err
 	}
 	s.printWarnings(a.Warnings...)
-	// a.Request is the resubmit request's ID.
 	return printDocument(s, a, a.Request, func(w screen) { printActivation(w, &a) })
 }
 
 // changeMailboxServer applies op to all databases on the mailbox server host,
-// and prints the result. ops.Vacate moves them off the server and suspends
-// automatic activation there. ops.Resume lifts that suspension, and ops.Return
-// also moves them back.
+// and prints the result.
 //
 // It returns an error if any database was skipped, so that a script won't shut
 // down a server that's still in use.
@@ -70,8 +62,7 @@ func changeMailboxServer(s *session, host string, op ops.Op) error {
 	return nil
 }
 
-// printActivation describes the outcome of "database activate". Activations are
-// numbered in increasing order.
+// printActivation describes the outcome of "database activate".
 func printActivation(w screen, a *api.Activation) {
 	switch {
 	// While a server reboots, its users are moved to another copy, and they

@@ -10,11 +10,9 @@ import (
 )
 
 // activationCommands returns the "database" subcommands related to failover.
-// Activating one of a database's copies makes it the one that receives mail,
-// and resubmits any delivered mail that it may be missing. The commands
-// activate a copy, control automatic activation, and list past activations.
-// There's also one to record how current a copy is, which reduces the mail
-// resubmitted after a failover.
+// The commands activate a copy, control automatic activation, and list past
+// activations. There's also one to record how current a copy is, which reduces
+// the mail resubmitted after a failover.
 func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	hostFlag := stringFlag("host", "`HOST` that the databases were moved away from; does not move them back")
@@ -59,8 +57,8 @@ func activationCommands() []*cli.Command {
 	}
 }
 
-// reportCopy implements "database report", which records the time up to which a
-// passive copy has all delivered mail (its data-through time).
+// reportCopy implements "database report", which records a passive copy's
+// data-through time.
 func reportCopy(s *session) error {
 	through, err := s.parseMoment("data-through")
 	if err != nil {

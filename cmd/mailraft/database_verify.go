@@ -11,10 +11,9 @@ import (
 )
 
 // verifyDatabaseCommand returns "database verify", which detects mail that a
-// mailbox server has lost. Members keep delivered messages for a while, in the
-// Safety Net. The command has a member look for each of those messages in its
-// recipient's mailbox, in one copy of the database. With --restore, it
-// resubmits any that are missing.
+// mailbox server has lost. A member checks one copy of the database, looking
+// for each of the Safety Net's messages in its recipient's mailbox. With
+// --restore, it resubmits any that are missing.
 func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
 		stringFlag("copy", "`NAME` of the copy; default: the active copy"),

@@ -15,8 +15,7 @@ import (
 // b is an old backup of it. We destroy a, and the cluster fails over to b and
 // resubmits the missing mail.
 
-// demoSlack is copy b's replication slack, the safety margin by which a
-// failover extends resubmission into the past. It can be short because we know
+// demoSlack is copy b's replication slack. It can be short because we know
 // exactly when the copy was made.
 const demoSlack = "2s"
 
@@ -43,7 +42,7 @@ func (d *demo) createCopyB(ctx context.Context) error {
 
 // failDatabase destroys copy a, then waits until copy b is active and has all
 // the mail. To see what a copy is missing, it audits the copy's directory
-// against the ledger, our record of every accepted message.
+// against the ledger.
 func (d *demo) failDatabase(ctx context.Context) error {
 	if err := d.waitDelivered(ctx, "a"); err != nil {
 		return err

@@ -14,10 +14,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// directoryCommand returns the "directory" commands. The directory determines
-// which recipients we accept mail for and where it's delivered. It contains
-// domains, mailboxes, groups and next hops, each of which gets the same
-// subcommands from [objectCommand].
+// directoryCommand returns the "directory" commands. Domains, mailboxes, groups
+// and next hops each get the same subcommands from [objectCommand].
 func directoryCommand() *cli.Command {
 	return newGroup("directory", "manage domains, mail addresses, groups and next hops",
 		objectCommand(domainKind()),
@@ -52,8 +50,7 @@ type objectKind[T any] struct {
 	put func(s *session, req *api.DirectoryRequest, object T) error
 }
 
-// objectCommand returns the add, set, list and remove commands for kind. In
-// each help text, the first line is the summary shown in command lists.
+// objectCommand returns the add, set, list and remove commands for kind.
 func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	put := func(mode ops.Op) func(*session) error {
 		return func(s *session) error { return putObject(s, kind, mode) }
@@ -133,9 +130,7 @@ func removeObjects(s *session, kind ops.Object) error {
 	return s.sendChange("/v1/directory", nil, &req)
 }
 
-// domainKind defines the "directory domain" commands. A domain's mail is either
-// delivered to our own mailboxes (api.Accepted, the default) or forwarded to
-// another server, its next hop (api.Relay).
+// domainKind defines the "directory domain" commands.
 func domainKind() objectKind[api.Domain] {
 	return objectKind[api.Domain]{
 		name:     "domain",
@@ -145,7 +140,6 @@ func domainKind() objectKind[api.Domain] {
 		example:  "example.org --database DB1 --any-mailbox",
 		usage:    "A domain either has local mailboxes or is relayed to a next hop. The domain * is the default route for all others.",
 		flags: []cli.Flag{
-			// Unlike other flags, a clearable one accepts an empty value.
 			clearableFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "verify unlisted recipients with the mailbox server or next hop"),

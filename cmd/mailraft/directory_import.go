@@ -17,8 +17,7 @@ import (
 )
 
 // directoryImportCommand returns "directory import", which updates the
-// directory (our list of recipients) to match a file. It accepts two kinds of
-// file:
+// directory to match a file. It accepts two kinds of file:
 //
 //   - An address list maintained elsewhere, such as a Postfix table. Each list
 //     has a source name, so that a later import of the same list can remove the

@@ -16,12 +16,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// A pair is two Dovecot servers with replicated mailboxes: an active server
-// that users connect to, and a passive one. When messages disappear from the
-// active server without a recorded deletion, they may have been lost, so the
-// passive server sets its copies aside (quarantines them) instead of deleting
-// them. If syncing a mailbox could destroy mail, its replication is suspended
-// altogether.
+// When messages disappear from the active server without a recorded deletion,
+// they may have been lost, so the passive server sets its copies aside
+// (quarantines them) instead of deleting them. If syncing a mailbox could
+// destroy mail, its replication is suspended altogether.
 //
 // The commands in this file let an administrator review the missing mail, and
 // then recover it or accept the loss. "Accepted" mail is mail whose loss has

@@ -14,10 +14,9 @@ import (
 )
 
 // dovecotSetupCommand returns "dovecot setup", which adds the settings needed
-// for failover to the local Dovecot's configuration. Two Dovecot servers can
-// form a pair, in which each holds one copy of a mailbox database and one runs
-// the service that replicates it. With --peer, this server runs the service, so
-// the command also obtains a cluster certificate for it and starts it.
+// for failover to the local Dovecot's configuration. With --peer, this server
+// runs the pair's replication service, so the command also obtains a cluster
+// certificate for it and starts it.
 func dovecotSetupCommand() *cli.Command {
 	return newCommand("setup", "configure the local Dovecot for failover\n"+
 		"Opens an LMTP port, keeps deleted mail in the Expunged folder, "+

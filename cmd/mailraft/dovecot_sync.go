@@ -25,9 +25,8 @@ import (
 // the mailbox database.
 //
 // Replication runs in rounds. After each round, the command tells the cluster
-// the passive copy's data-through time, which is the time up to which that copy
-// has all delivered mail. After a failover, the cluster only has to deliver
-// newer mail again.
+// the passive copy's data-through time. After a failover, the cluster only has
+// to deliver newer mail again.
 func dovecotSyncCommand() *cli.Command {
 	help := "replicate mailboxes between two Dovecot servers, remove duplicates, and report progress to the cluster\n" +
 		"\"host serve\" runs this on one of the two servers. " +
@@ -127,9 +126,9 @@ func servePeer(c *cli.Context) error {
 	return remote.Serve(c.Context, server, plugins.Check, stdio{Reader: os.Stdin, WriteCloser: os.Stdout})
 }
 
-// newRemoteBoundary returns the replication service's connection to the cluster
-// (the "boundary"). The service uses it to find out which server is active and
-// to report progress.
+// newRemoteBoundary returns the replication service's connection to the
+// cluster. The service uses it to find out which server is active and to report
+// progress.
 func newRemoteBoundary(c *cli.Context) *scheduler.RemoteBoundary {
 	return &scheduler.RemoteBoundary{
 		Database:      c.String("database"),

@@ -18,10 +18,7 @@ import (
 )
 
 // hostCommand returns the "host" commands, which manage a server that runs
-// Postfix, Dovecot and a cluster member together. Two such servers form a pair:
-// the active one serves the users' mailboxes, and the passive one keeps a
-// replica. A third host, the witness, takes part in the cluster's votes but has
-// no mailboxes.
+// Postfix, Dovecot and a cluster member together.
 //
 // This file only defines the command line. The work is done in the packages
 // under mailhost, mostly install (the installer) and daemon.
@@ -29,12 +26,8 @@ func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "run the checks and show the changes without making them")
 	verbose := boolFlag("verbose", "show every step and changed line")
 	output := outputFlag(outputTable, outputJSON)
-	// confirmFlag(x, y) has the help text "NAME of the x, to accept that y".
 	confirm := confirmFlag("risk given in the error message", "it remains unresolved; separate multiple names with commas")
 
-	// Each kind of action builds on the previous one: checkBefore checks the
-	// arguments, sessionAction adds a session, and connectedAction adds an API
-	// client for talking to a member.
 	return newGroup("host", "set up and manage Postfix and Dovecot integration",
 		newCommand("init ADDRESS",
 			"start installing two servers and a witness, from your existing mail server\n"+
@@ -286,8 +279,6 @@ func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 // and callbacks for prompting the user. All the installer commands share it, so
 // a flag that the current command doesn't define reads as its zero value.
 func (s *session) readHostOptions() install.Options {
-	// The installer writes summaries and warnings to Screen, and individual
-	// steps and diffs to Out.
 	summaries, details := s.screen, s.rawOut
 	var printJSON func(any) error
 	if s.output == outputJSON { // standard output must hold nothing but the result

@@ -26,8 +26,8 @@ const (
 // newLogger returns a logger for a long-running command. name labels each line,
 // and level is the lowest level to log, such as "info".
 //
-// The logger writes to logbuffer.Stderr, a buffer in front of standard error
-// that drops lines rather than blocking if the reader stalls.
+// The logger writes to logbuffer.Stderr, which drops lines rather than blocking
+// if the reader stalls.
 func newLogger(name, level string, asJSON bool) hclog.Logger {
 	// Log messages can quote untrusted text, so escape control characters.
 	var out io.Writer = mail.EscapingWriter{Writer: logbuffer.Stderr}

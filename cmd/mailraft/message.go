@@ -19,10 +19,6 @@ import (
 
 // messageCommand returns the "message" commands, which inspect individual
 // messages and control their delivery.
-//
-// A message stays in the queue while any of its recipients is pending. After
-// that it's "finished", whether it was delivered or not, and is kept in the
-// Safety Net for a while so that it can be resubmitted (delivered again).
 func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the message as stored, without the headers added at delivery")
 	confirm := confirmFlag("cluster", "all matching messages are affected; required unless you specify IDs")
@@ -62,8 +58,8 @@ var messageListing = listing[api.Message]{
 	fitToTerminal: true,
 	row: func(now mail.Time, m api.Message) cells {
 		next := "-"
-		// A poison message has caused repeated internal errors. Like a
-		// suspended one, it isn't retried until an administrator resumes it.
+		// Like a suspended message, a poison message isn't retried until an
+		// administrator resumes it.
 		isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
 		if m.NextAttempt != 0 && !isSuspended {
 			next = formatDue(now, m.NextAttempt)
@@ -88,10 +84,7 @@ func formatMessageState(m api.Message) string {
 	return string(m.State)
 }
 
-// listMessages implements "message list". Here and in the other commands,
-// readSelection turns the filter flags into query parameters, and adds the
-// positional arguments as the "id" parameter. An argument of "-" reads IDs from
-// standard input.
+// listMessages implements "message list".
 func listMessages(s *session) error {
 	q, err := s.readSelection("id")
 	if err != nil {
@@ -192,19 +185,16 @@ func showMessages(s *session) error {
 func printMessage(w screen, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "" /* header */)
-	// line omits a field whose value is an empty string or a zero time.
 	line, linef := t.addField, t.addFieldf
 	line("ID", m.ID)
 	line("State", m.State)
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender))
-	// Quarantine is the reason that a milter gave for holding the message.
 	line("Quarantine", truncateText(detail.Quarantine, 100))
 	linef("Size", "%s (%d bytes)", formatSize(m.Size), m.Size)
 	from := orDash(detail.Client) + mail.Prefix(", authenticated as ", detail.User)
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
-	// ForwardedID is the message's queue ID on the upstream mail server.
 	line("Previous ID", detail.ForwardedID)
 	line("Finished", m.Finished)
 	line("Primary", primaryText(m))
@@ -212,8 +202,6 @@ func printMessage(w screen, m *api.Message) {
 	line("Expires", expiryText(m))
 	linef("Content", "%s, first stored by %s", detail.Content, strings.Join(detail.Holders, " "))
 	switch {
-	// Origin is the message that m was created from, either by a resubmit
-	// request or as a delivery status notification (DSN).
 	case m.Request != "":
 		linef("Resubmits", "%s, for request %s", m.Origin, m.Request)
 	case !m.Origin.IsZero():
@@ -222,12 +210,9 @@ func printMessage(w screen, m *api.Message) {
 	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id)
 	}
-	// A message to a large group is split into several, and Parent is the one
-	// that m was split from.
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent)
 	}
-	// A holder is a member that has the message's content on disk.
 	if m.FewHolders {
 		line("Risk", "accepted with too few holders")
 	}
@@ -256,11 +241,7 @@ func printMessage(w screen, m *api.Message) {
 	events.Flush()
 }
 
-// primaryText describes what m's primary server, the member responsible for
-// delivering it, is currently doing with it. Once m is finished, that member
-// keeps it in its part of the Safety Net, called the Primary Safety Net.
-// ShadowOnly means that it has expired from there, and only the shadow server
-// still has it.
+// primaryText describes what m's primary server is currently doing with it.
 func primaryText(m *api.Message) string {
 	switch {
 	case m.State != api.StateSafetyNet:
@@ -271,10 +252,7 @@ func primaryText(m *api.Message) string {
 	return m.Primary + " retains it in the Primary Safety Net"
 }
 
-// shadowText describes what m's shadow server is currently doing with it. The
-// shadow server is a second member that stores m in case the primary server
-// fails. Once m is finished, the shadow server receives a "discard status"
-// saying so (m.Acknowledged), and moves m to its Shadow Safety Net.
+// shadowText describes what m's shadow server is currently doing with it.
 func shadowText(m *api.Message) string {
 	switch {
 	case m.Shadow == "":

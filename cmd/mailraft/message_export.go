@@ -24,8 +24,7 @@ func messageExportCommand() *cli.Command {
 }
 
 func exportMessages(s *session) error {
-	// Build a query from the filter flags and any message IDs. The user must
-	// either select something this way or pass --all.
+	// The user must either select some messages or pass --all.
 	q, err := s.readSelection("id" /* argFilter */)
 	if err != nil {
 		return err
@@ -80,6 +79,5 @@ func writeFile(name string, write func(io.Writer) error) error {
 	if err != nil {
 		return err
 	}
-	// Commit renames f to name, or deletes f if write returned an error.
 	return files.Commit(f, name, write(f))
 }

@@ -19,8 +19,8 @@ func (s *session) parseMoment(name string) (api.Moment, error) {
 	// A local time can occur twice when daylight saving time ends. Choose the
 	// occurrence that selects more mail: the later one (EdgeEnd) for --end and
 	// --older-than, and the earlier one (EdgeStart) for all other flags.
-	// Earlier is also safer for --data-through, the time up to which a database
-	// copy has all its mail, since everything after it is resubmitted.
+	// Earlier is also safer for --data-through, since everything after it is
+	// resubmitted.
 	edge := api.EdgeStart
 	if name == "end" || name == flagName("older") {
 		edge = api.EdgeEnd

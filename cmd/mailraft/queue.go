@@ -13,9 +13,7 @@ import (
 )
 
 // queueCommand returns the "queue" commands, which show where mail is queued
-// and why, and suspend, resume or retry delivery. A queue consists of all
-// pending mail for one destination, either a mailbox database or another mail
-// system.
+// and why, and suspend, resume or retry delivery.
 func queueCommand() *cli.Command {
 	by := flagWithDefault("by", "destination", "`KEY` to group by: "+ops.List(api.Groupings()))
 	ages := boolFlag("ages", "count each group's recipients by message age; for example, the 15m column covers 5 to 15 minutes")
@@ -40,8 +38,6 @@ func queueCommand() *cli.Command {
 // listQueues implements "queue list". By default, it prints one row per queue.
 // With --ages or another --by key, it prints a summary instead.
 func listQueues(s *session) error {
-	// The arguments are queue names, so they become values of the "queue" query
-	// parameter.
 	q, err := s.readSelection("queue")
 	if err != nil {
 		return err

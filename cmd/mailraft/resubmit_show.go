@@ -10,19 +10,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file prints resubmit requests, which deliver mail again from the Safety
-// Net, the cluster's store of recently delivered messages. It shows their
-// progress, what they skipped and why, and the plan from a dry run.
+// This file prints resubmit requests. It shows their progress, what they
+// skipped and why, and the plan from a dry run.
 //
 // A request matches past deliveries, each of one message to one recipient, and
 // all its counts except Messages and Bytes are in that unit. It either skips a
 // delivery (LeftOut) or sends it in a new message, after which it's delivered
 // or fails.
-//
-// A message is normally resubmitted by its primary server, the member that
-// delivered it. A second member, its shadow server, also keeps it. If the
-// primary server isn't responding, the request gets a child request, called a
-// shadow request, in which the shadow servers resubmit those messages instead.
 //
 // An api.Request's own counts (RequestCounts) exclude its shadow requests. An
 // api.OneRequest wraps it with those Shadows and a Total that includes them.
@@ -188,7 +182,6 @@ func printRequest(w screen, request *api.OneRequest) {
 	}
 	field("Sent to", request.ResubmitTo)
 	field("Created by", originText(&request.Request))
-	// request.Time is the cluster's time as of the response.
 	fieldf("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
 	field("Ended", request.Ended)
 	field("Correlation ID", request.CorrelationID)
@@ -219,8 +212,7 @@ func printRequest(w screen, request *api.OneRequest) {
 }
 
 // stateText returns a request's state, followed by who set it and why, if
-// known. "Back pressure" means that the request was suspended automatically
-// because a member is short of resources.
+// known.
 func stateText(request *api.Request) string {
 	by := request.StateBy
 	if request.BackPressure {

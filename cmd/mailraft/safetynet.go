@@ -9,11 +9,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// safetynetCommand returns the "safetynet" commands. The Safety Net retains
-// delivered mail for a period called the hold time, so that it can be
-// resubmitted (delivered again) if a mailbox server loses it. These commands
-// show how much a failover would resubmit and how much disk space the mail
-// takes up, and can purge it early.
+// safetynetCommand returns the "safetynet" commands. They show how much a
+// failover would resubmit and how much disk space the mail takes up, and can
+// purge it early.
 func safetynetCommand() *cli.Command {
 	disk := boolFlag("disk", "show disk usage per member; this scans all messages")
 	hours := boolFlag("hours", "show deliveries per hour")
@@ -81,8 +79,6 @@ func summarizeSafetyNet(s *session) error {
 
 		printTable(w, list)
 		w.printf("hold time: %s\n", list.HoldTime)
-		// A member's Primary Safety Net holds the mail that it delivered
-		// itself. A gap means that it lost that mail along with its disk.
 		for _, g := range list.Gaps {
 			w.printf("%s has lost the mail in its Primary Safety Net from before %s; other members still have it\n",
 				g.Member, formatTime(g.Until))

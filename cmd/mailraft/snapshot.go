@@ -23,9 +23,9 @@ import (
 // content (headers and bodies). Its header (head) identifies the cluster, and
 // its trailer (tail) holds the counts and checksum.
 //
-// A backup normally includes the Safety Net, the delivered mail that the
-// cluster retains. That's left out if the mail is split among several shards
-// (groups of members), because a restore has to fit everything on one member.
+// A backup normally includes the Safety Net. That's left out if the mail is
+// split among several shards, because a restore has to fit everything on one
+// member.
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "don't show progress"}
 	output := outputFlag(outputTable, outputJSON)
@@ -165,10 +165,7 @@ func printBackup(s *session, w screen, head backup.Header, tail backup.Trailer) 
 	return nil
 }
 
-// printBackupSummary prints a backup's summary as text. head.Boundary is the
-// cluster's ID, and head.Generation increases with each recovery from a lost
-// majority. Expired content was no longer needed when the backup reached it,
-// whereas Absent content is needed but no member could supply it.
+// printBackupSummary prints a backup's summary as text.
 func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 	counts := tail.Counts
 	w.printf("Backup of cluster %s (%s), generation %d, as of %s\n",

@@ -70,8 +70,6 @@ func showHealth(printText func(screen, api.Status)) func(*session) error {
 // (summary, servers, members, queue and databases), and then the member that
 // we're connected to, self.
 func printStatus(w screen, st api.Status) {
-	// st.Time is the time of the last applied log entry, so it stands still
-	// while there's no leader. st.Now keeps advancing.
 	self, now := st.Member, st.Now()
 	var summary strings.Builder
 	st.WriteSummary(&summary)
@@ -99,8 +97,6 @@ func printStatus(w screen, st api.Status) {
 	}
 	w.printf("Queue   %s, %s, %s deferred, oldest %s\n", queued, formatSize(q.Bytes),
 		formatCount(q.Deferred), formatAge(now, q.Oldest))
-	// After an outage or clock jump, queued mail gets a grace period before it
-	// can expire.
 	if until := st.Boundary.GraceUntil; until != 0 {
 		w.printf("        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
 	}
@@ -114,9 +110,6 @@ func printStatus(w screen, st api.Status) {
 	}
 
 	printDatabases(w, st)
-	// NextFormatAt is set once every member supports a newer data format. It's
-	// when the cluster will switch to that format, after which members can't be
-	// downgraded.
 	if at := st.Boundary.NextFormatAt; at > now {
 		w.printf("Upgrade can be rolled back until %s; to use the new format now: mailraft boundary finish-upgrade\n", formatTime(at))
 	} else if at != 0 {
@@ -134,8 +127,6 @@ func printStatus(w screen, st api.Status) {
 	if text := self.Pressure.DescribeHeadroom(); text != "" {
 		w.printf("        pressure %s: %s\n", self.Pressure.Level, text)
 	}
-	// Refill fetches missing or corrupt message content from other members.
-	// Scrub is the background check that looks for corruption.
 	if self.Refill.Missing > 0 {
 		w.printf("        %s\n", refillText(self.Refill))
 	}
@@ -163,16 +154,12 @@ func printServers(w screen, st api.Status) {
 	for _, s := range st.Servers {
 		postfix, disk := s.Postfix.Short, s.Disk.Short
 		if s.Queued > 0 {
-			// Postfix's queue is mirrored to the other server. DescribeMirror
-			// says how many messages aren't there yet.
 			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeMirror()
 		}
 		if s.DiskTotal > 0 {
 			disk += ", " + formatSize(s.DiskFree) + " free"
 		}
 
-		// behind is the replication lag. s.Behind is nil until a passive server
-		// has been seeded, meaning that its initial sync has finished.
 		role, behind := "passive", "not seeded"
 		switch {
 		case s.Active:
@@ -188,10 +175,9 @@ func printServers(w screen, st api.Status) {
 	w.println()
 }
 
-// printDatabases summarizes the mailbox databases, the Safety Net (delivered
-// mail that's kept so it can be delivered again) and the open requests to
-// resubmit that mail. It also lists any reasons why mail is being kept longer
-// than the usual period, the hold time.
+// printDatabases summarizes the mailbox databases, the Safety Net and the open
+// resubmit requests. It also lists any reasons why mail is being kept longer
+// than the hold time.
 func printDatabases(w screen, st api.Status) {
 	if len(st.Databases) > 0 {
 		counts := map[api.DatabaseState]int{}
@@ -213,7 +199,6 @@ func printDatabases(w screen, st api.Status) {
 			w.printf("        %s: no fast failover because %s\n", d.Name, d.SlowFailover)
 		}
 		for _, c := range d.Copies {
-			// Some mailboxes exist only on this copy.
 			if c.Unreplicated != nil {
 				w.printf("        %s: %s\n", d.Name, api.DescribeUnreplicated(c.Unreplicated))
 			}
@@ -249,8 +234,7 @@ func printDatabases(w screen, st api.Status) {
 	}
 }
 
-// formatLease formats the time left on a member's lease, which is the leader's
-// permission to deliver mail.
+// formatLease formats the time left on a member's lease.
 func formatLease(d mail.Duration) string {
 	if d <= 0 {
 		return "none"

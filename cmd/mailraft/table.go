@@ -20,9 +20,8 @@ type textTable struct {
 	aligned *bytes.Buffer
 }
 
-// newTable returns a table that writes to w through a [screen], which replaces
-// control characters with "?". header contains tab-separated column names, or
-// is empty for a table without a header.
+// newTable returns a table that writes to w through a [screen]. header contains
+// tab-separated column names, or is empty for a table without a header.
 func newTable(w io.Writer, header string) textTable {
 	const tabWidth, padding = 8, 2
 	t := textTable{out: screen{w}, aligned: new(bytes.Buffer)}

@@ -15,8 +15,7 @@ import (
 )
 
 // trackCommand returns "message track", which finds out what happened to a
-// message. It searches the members' tracking records, which outlive the
-// messages themselves and also cover rejected mail.
+// message. It searches the members' tracking records.
 func trackCommand() *cli.Command {
 	return newQuery("track [WORD...|ID|<MESSAGE-ID>]",
 		"trace accepted or rejected mail, even weeks later\n"+

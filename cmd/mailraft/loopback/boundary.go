@@ -35,14 +35,14 @@ type Options struct {
 	Dir     string // absolute path of the directory that holds all data
 	Members int    // excluding the witness; must be a multiple of Shards
 	Shards  int    // number of groups to split the members into, each storing its own mail; 0 means 1
-	// Witness adds a member that votes but doesn't accept or deliver mail.
+	// Witness adds a witness member.
 	Witness      bool
 	SMTPPort     int               // first of a range of consecutive SMTP ports; 0 picks free ports
 	Domain       string            // domain to accept mail for; every address in it is a mailbox in the database DB1
 	Params       map[string]string // cluster parameters; only applied when the cluster is created
 	StartTimeout time.Duration     // how long Start waits for readiness; 0 means one minute
 	Pprof        bool              // enables profiling
-	FrontEnd     bool              // adds a frontend (SMTP proxy), on the SMTP port following the members' ports
+	FrontEnd     bool              // adds a frontend on the SMTP port following the members' ports
 	StandbyCopy  bool              // gives DB1 a copy b to fail over to; no mail is replicated to it from copy a
 
 	// Host, if non-nil, returns the IP address of member i, counting from 0.

@@ -15,7 +15,7 @@ type Description struct {
 	FrontEnd *ServerDescription `json:"front_end,omitempty"`
 }
 
-// ServerDescription describes the process of a member or of the frontend (SMTP proxy).
+// ServerDescription describes the process of a member or of the frontend.
 type ServerDescription struct {
 	Placement     // zero for the frontend
 	PID       int `json:"pid"`

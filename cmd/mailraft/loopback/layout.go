@@ -14,8 +14,7 @@ import (
 )
 
 // Placement is a member's name and its position in the cluster. A member either
-// belongs to a shard, a group of members that store the same mail, or is a
-// witness, which votes but doesn't accept or deliver mail.
+// belongs to a shard or is a witness.
 type Placement struct {
 	Name    string `json:"name,omitempty"`
 	Shard   int    `json:"shard,omitempty"` // starting at 1; 0 for a witness
@@ -85,9 +84,9 @@ func (b *Boundary) CreateMember(place Placement) error {
 	}
 
 	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.clusterAddr, m.HTTP, b.Pprof)
-	// The frontend, an SMTP proxy, connects to a second listener on 127.0.0.1.
-	// Its port can differ from the last run's, because startFrontEnd rewrites
-	// the frontend's configuration too.
+	// The frontend connects to a second listener on 127.0.0.1. Its port can
+	// differ from the last run's, because startFrontEnd rewrites the frontend's
+	// configuration too.
 	if b.Options.FrontEnd && !place.Witness {
 		if err := fillAddresses("" /* host */, &m.ProxiedSMTP); err != nil {
 			return err
