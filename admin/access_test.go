@@ -50,6 +50,6 @@ func TestRepeatedRequestsAreLoggedOnce(t *testing.T) {
 	}
 	s.logged.clearedAt = s.logged.clearedAt.Add(-2 * accessLogWindow)
 	if send("ann", "GET", "/v1/messages?state=all") == "" {
-		t.Error("a request is not logged again after the pause")
+		t.Error("request was not logged again after accessLogWindow")
 	}
 }

@@ -15,13 +15,13 @@ func TestActiveCopy(t *testing.T) {
 	c := newClient(t, b)
 	a := get[api.ActiveCopy](t, c, "/v1/databases/db1/active", "after", "0", "wait", "5m")
 	if a.Database != "DB1" || a.Activation != 1 || a.Copy != "a" || a.Address != "lmtp://127.0.0.1:24" || a.Index != b.Index {
-		t.Errorf("at once: %+v", a)
+		t.Errorf("initial request: got %+v, want copy a in activation 1", a)
 	}
 	if a = get[api.ActiveCopy](t, c, "/v1/databases/DB1/active", "after", "1"); a.Activation != 1 {
-		t.Errorf("without a wait: %+v", a)
+		t.Errorf("without a wait: got %+v, want activation 1", a)
 	}
 	if a = get[api.ActiveCopy](t, c, "/v1/databases/DB1/active", "after", "1", "wait", "1ms"); a.Activation != 1 {
-		t.Errorf("after the wait: %+v", a)
+		t.Errorf("after the wait timed out: got %+v, want activation 1", a)
 	}
 	for _, q := range [][]string{{"after", "x"}, {"wait", "1h"}, {"wait", "soon"}, {"after", "-1"}} {
 		var p *api.Problem
@@ -56,16 +56,16 @@ func TestPollEndsWhenDatabaseIsRemovedOrMemberStops(t *testing.T) {
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "remove", Name: "DB2"})
 	var p *api.Problem
 	if err := <-gone; !errors.As(err, &p) || p.Status != 404 {
-		t.Errorf("removed: %v", err)
+		t.Errorf("after removing the database: got %v, want status 404", err)
 	}
 	select {
 	case err := <-stopped:
-		t.Errorf("answered before an activation: %v", err)
+		t.Errorf("poll returned before an activation: %v", err)
 	default:
 	}
 	s.Stop()
 	s.Stop()
 	if err := <-stopped; err != nil {
-		t.Errorf("stopped: %v", err)
+		t.Errorf("after stopping the server: %v", err)
 	}
 }

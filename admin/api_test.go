@@ -104,7 +104,7 @@ func TestFilters(t *testing.T) {
 		}
 	}
 	if !get[api.List[api.Message]](t, c, "/v1/messages", "limit", "1").More {
-		t.Error("an incomplete list is not marked")
+		t.Error("truncated list is not marked as incomplete")
 	}
 }
 
@@ -142,7 +142,7 @@ func TestErrors(t *testing.T) {
 		q      url.Values
 		body   any // nil: GET
 		status int
-		text   string // part of it
+		text   string // expected substring of the error
 	}{
 		{"/v1/nothing", nil, nil, 404, "unknown endpoint GET /v1/nothing"},
 		{"/v1/messages", query("state", "lost"), nil, 400, "state"},
@@ -228,7 +228,7 @@ func TestShowAndTrack(t *testing.T) {
 		seen = append(seen, string(e.Event))
 	}
 	if want := []string{"RECEIVE", "HAREDIRECT", "HARECEIVE", "DELIVER", "DELIVER"}; !slices.Equal(seen, want) {
-		t.Errorf("tracked %v", seen)
+		t.Errorf("got events %v", seen)
 	}
 	for raw, want := range map[string]string{"true": "xxx", "": "Received: from client.test ([192.0.2.1])\r\n\tby m1.test with ESMTP id " + delivered.String()} {
 		body, err := c.Open(t.Context(), "/v1/messages/"+delivered.String()+"/content", query("raw", raw), "*/*")
@@ -266,7 +266,7 @@ func checkQuarantined(t *testing.T, b *admintest.Boundary, c *api.Client) {
 		t.Errorf("got %+v %+v", m.Message, m.Detail)
 	}
 	if list := get[api.List[api.Message]](t, c, "/v1/messages", "reason_match", "odd").Items; len(list) != 1 || list[0].ID != id {
-		t.Errorf("by its reason: %+v", list)
+		t.Errorf("filtering by reason: got %+v", list)
 	}
 	body, err := c.Open(t.Context(), "/v1/messages/"+id.String()+"/content", nil, "*/*")
 	if err != nil {
@@ -360,7 +360,7 @@ func TestParameters(t *testing.T) {
 	}
 	post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"message-size-max": ""}})
 	if value("message-size-max") != "150MiB" {
-		t.Error("an empty value is not the default")
+		t.Error("an empty value did not restore the default")
 	}
 	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"safety-net-hold-time": "2h", "replication-slack": "3h"}})
 	if len(got.Warnings) != 1 || !strings.Contains(got.Warnings[0], "copy a") {
@@ -415,7 +415,7 @@ func TestDirectoryAndImport(t *testing.T) {
 		t.Errorf("export: %+v", out)
 	}
 	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: out}); got.Count != 0 {
-		t.Errorf("importing an export changes %+v", got)
+		t.Errorf("reimporting an export made changes: %+v", got)
 	}
 	if list := get[api.List[api.Mailbox]](t, c, "/v1/mailboxes").Items; len(list) != 1 {
 		t.Errorf("mailboxes: %+v", list)
@@ -477,7 +477,7 @@ func TestLargeChangesAreSplitIntoBatches(t *testing.T) {
 func TestAddressesMoveInOneLogEntry(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	box := func(name string, aliases ...string) api.DocumentMailbox { // without aliases, the existing ones stay
+	box := func(name string, aliases ...string) api.DocumentMailbox { // nil aliases keep the existing ones
 		return api.DocumentMailbox{Address: name + "@example.test", Database: "DB1", Aliases: aliases}
 	}
 	post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Source: "hr", Document: api.Document{Mailboxes: []api.DocumentMailbox{
@@ -530,7 +530,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 		post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Remove: []api.ObjectName{{Kind: "mailbox", Name: "a@example.test"}}})
 	}
 
-	// The file never determines up to which time a copy is complete.
+	// An import never sets a copy's data-through time.
 	through := func(at mail.Time) mail.Time {
 		post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: at}}}}}})
 		for _, x := range get[api.One[api.Database]](t, c, "/v1/databases/DB1").Item.Copies {
@@ -541,7 +541,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 		return -1
 	}
 	if first, then := through(5000), through(9000); first != 0 || then != 0 {
-		t.Errorf("known: %d, then %d", first, then)
+		t.Errorf("got data-through times %d and %d, want 0", first, then)
 	}
 	for _, d := range get[api.ExportedDocument](t, c, "/v1/directory").Databases {
 		for _, x := range d.Copies {
@@ -584,7 +584,7 @@ func TestBoundaryEndpoints(t *testing.T) {
 func TestSocket(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	if err := api.NewClient(path).Get(t.Context(), "/v1/status", nil, new(any)); !errors.Is(err, api.ErrUnreachable) {
-		t.Errorf("no member: %v", err)
+		t.Errorf("with no member listening: got %v, want ErrUnreachable", err)
 	}
 	l, err := Listen(path, 0o600)
 	if err != nil {
@@ -594,9 +594,9 @@ func TestSocket(t *testing.T) {
 		t.Errorf("mode %v %v", i.Mode(), err)
 	}
 	if _, err := Listen(path, 0o600); err == nil {
-		t.Error("two members on one socket")
+		t.Error("Listen succeeded on a socket that is in use")
 	}
-	l.(*net.UnixListener).SetUnlinkOnClose(false) // like a process that was killed
+	l.(*net.UnixListener).SetUnlinkOnClose(false) // simulate a killed process
 	l.Close()
 	if l, err = Listen(path, 0o600); err != nil {
 		t.Fatalf("socket of a dead process: %v", err)
@@ -606,7 +606,7 @@ func TestSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Listen(path, 0o600); err == nil {
-		t.Error("a file was replaced by a socket")
+		t.Error("Listen replaced a regular file with a socket")
 	}
 }
 
@@ -643,7 +643,7 @@ func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB8", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://db8:24"}}})
 	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB8"}})
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "remove", Name: "DB8"})
-	b.Must(command.KindQueue, command.QueueChange{Key: "db/DB7", Suspend: true}) // a database that was removed meanwhile
+	b.Must(command.KindQueue, command.QueueChange{Key: "db/DB7", Suspend: true}) // a database that has since been removed
 	if ch := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{Keys: []mail.QueueKey{"db/DB7"}}); ch.Count != 1 {
 		t.Errorf("%+v", ch)
 	}
@@ -659,11 +659,11 @@ func TestRecentStatusUsesCachedQueueCounts(t *testing.T) {
 	count := func(q ...string) int { return get[api.Status](t, c, "/v1/status", q...).Queue.Messages }
 	for n, want := range []int{0, 0} {
 		if got := count("recent", "true"); got != want {
-			t.Errorf("%d messages in the queue, counted %d", n, got)
+			t.Errorf("with %d messages in the queue, got a count of %d", n, got)
 		}
 		b.Accept(byte(n+1), "ann@client.test", 1000, "bob@example.test")
 	}
 	if got := count(); got != 2 {
-		t.Errorf("2 messages in the queue, counted %d", got)
+		t.Errorf("got %d queued messages, want 2", got)
 	}
 }

@@ -27,7 +27,7 @@ func TestAPIIsBackwardCompatible(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, promise := range findBreakingChanges(t, old, present) {
-			t.Errorf("%s has this, which was removed or changed: %s", file, promise)
+			t.Errorf("%s: incompatible API change, removed or modified: %s", file, promise)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestOnlyAdditionsAndRewordingAreCompatible(t *testing.T) {
 	} {
 		broken := findBreakingChanges(t, []byte(old), []byte(present))
 		if (len(broken) == 0) != isCompatible {
-			t.Errorf("%s: broken are %q", present, broken)
+			t.Errorf("%s: got breaking changes %q", present, broken)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func collectPromises(promises map[string]bool, path string, value any) {
 		for key, inner := range value {
 			_, isSchema := inner.(map[string]any) // a field may have any name
 			isForPeople := key == "description" || key == "summary" || key == "examples"
-			isRole := key == "security" // a request may be opened to a lesser role
+			isRole := key == "security" // an endpoint may be opened to a less privileged role
 			if isSchema || !isForPeople && !isRole {
 				promises[path+" "+key] = true
 				collectPromises(promises, path+" "+key, inner)

@@ -55,7 +55,7 @@ func TestHelpdeskIsForbiddenOnAllOtherRoutes(t *testing.T) {
 	}
 	slices.Sort(allowed)
 	if allowed = slices.Compact(allowed); !slices.Equal(allowed, want) {
-		t.Errorf("a helpdesk may send\n%q, want\n%q", allowed, want)
+		t.Errorf("helpdesk is allowed to send\n%q, want\n%q", allowed, want)
 	}
 }
 
@@ -81,7 +81,7 @@ func TestHelpdeskCannotBypassRoutesWithCraftedPaths(t *testing.T) {
 		}
 	}
 	if b.Index != before {
-		t.Error("a request has changed the state")
+		t.Error("a request changed the state")
 	}
 }
 
@@ -105,7 +105,7 @@ func TestHelpdeskRetryDoesNotResumeHeldMail(t *testing.T) {
 	}}).ID
 	held := listAll(t, b, "state", "suspended,poison")
 	if len(held) != 3 {
-		t.Fatalf("%d messages are held, want 3", len(held))
+		t.Fatalf("got %d held messages, want 3", len(held))
 	}
 	sendAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s","%s","%s"]}`, poison, suspended, quarantined))
 	sendAsHelpdesk(b, "POST /v1/messages/retry", `{"all":true}`)
@@ -114,10 +114,10 @@ func TestHelpdeskRetryDoesNotResumeHeldMail(t *testing.T) {
 	sendAsHelpdesk(b, "POST /v1/requests", `{"recipients":["eve@example.test"],"again":true}`)
 	advance(b, 1)
 	if after := listAll(t, b, "state", "suspended,poison"); !reflect.DeepEqual(after, held) {
-		t.Errorf("the held messages are\n%+v, and were\n%+v", after, held)
+		t.Errorf("held messages changed: got\n%+v, want\n%+v", after, held)
 	}
 	if sent := listAll(t, b, "request", "1"); len(sent) > 0 {
-		t.Errorf("mail in quarantine was sent again: %+v", sent)
+		t.Errorf("quarantined mail was resubmitted: %+v", sent)
 	}
 }
 
@@ -147,9 +147,9 @@ func TestHelpdeskResubmitAllowsOnlyListedFields(t *testing.T) {
 	}{
 		"dry_run":              {value: `true`, isAllowed: true},
 		"reason":               {value: `"a call"`, isAllowed: true},
-		"by":                   {value: `"root"`, isAllowed: true}, // is replaced
+		"by":                   {value: `"root"`, isAllowed: true}, // overwritten by the server
 		"recipients":           {value: `["cy@example.test"]`, isAllowed: true},
-		"own_mail":             {value: `false`, isAllowed: true}, // is replaced
+		"own_mail":             {value: `false`, isAllowed: true}, // overwritten by the server
 		"sender":               {value: `"ann@client.test"`, isAllowed: true},
 		"ids":                  {value: fmt.Sprintf("[%q]", id), isAllowed: true},
 		"message_id":           {value: `"1@client.test"`, isAllowed: true},
@@ -267,7 +267,7 @@ func TestHelpdeskDoesNotResubmitHeldMail(t *testing.T) {
 	sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	advance(b, 1)
 	if sent := listAll(t, b, "request", "1"); len(sent) > 0 {
-		t.Errorf("%d poison messages were sent again", len(sent))
+		t.Errorf("%d poison messages were resubmitted", len(sent))
 	}
 }
 
@@ -281,7 +281,7 @@ func TestHelpdeskDoesNotReplaceAHeldResubmission(t *testing.T) {
 	sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	advance(b, 2)
 	if sent := listAll(t, b, "request", "2"); len(sent) > 0 {
-		t.Errorf("%d suspended messages were sent again", len(sent))
+		t.Errorf("%d suspended messages were resubmitted", len(sent))
 	}
 }
 
@@ -292,7 +292,7 @@ func TestHelpdeskCannotExhaustRequestLimit(t *testing.T) {
 		sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	}
 	if w := sendAsHelpdesk(b, "POST /v1/requests", resendToBob); w.Code == http.StatusOK {
-		t.Errorf("a helpdesk has opened more than %d requests", most)
+		t.Errorf("helpdesk was able to open more than %d requests", most)
 	}
 	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
 }

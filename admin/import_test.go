@@ -101,7 +101,7 @@ func TestRandomImportsNeverRejectValidAddresses(t *testing.T) {
 		req := api.ImportRequest{Document: doc, Prune: true, Force: true}
 		watchAddresses(t, b, addresses, func() { post[api.Change](t, c, "/v1/import", nil, req) })
 		if n := post[api.Change](t, c, "/v1/import", nil, req).Count; n != 0 {
-			t.Fatalf("the import left %d changes undone", n)
+			t.Fatalf("repeating the import made %d changes, want 0", n)
 		}
 	}
 }
@@ -151,7 +151,7 @@ func TestGroupsTooManyForOneEntryPrecedeARestriction(t *testing.T) {
 	watchAddresses(t, b, addresses, func() {
 		change := post[api.Change](t, newClient(t, b), "/v1/import", nil, api.ImportRequest{Document: doc, Force: true})
 		if !strings.Contains(fmt.Sprint(change.Warnings), "too many") {
-			t.Errorf("the warnings are %q", change.Warnings)
+			t.Errorf("got warnings %q", change.Warnings)
 		}
 	})
 }

@@ -178,7 +178,7 @@ func TestSmallListThatLosesAnAddressNeedsForce(t *testing.T) {
 	post[api.Change](t, client, "/v1/import", nil, list)
 
 	list.Document.Mailboxes = list.Document.Mailboxes[1:]
-	list.DryRun = true // a real import would store its refusal
+	list.DryRun = true // a real import would record its rejection
 	expectForceRequired(t, b, client, list, "removes 1 of the 10")
 }
 
@@ -220,7 +220,7 @@ func TestListThatMovesManyMailboxesNeedsForce(t *testing.T) {
 	for i := range 5 {
 		list.Document.Mailboxes[i].Database = "Two"
 	}
-	list.DryRun = true // a real import would store its refusal
+	list.DryRun = true // a real import would record its rejection
 	expectForceRequired(t, b, client, list, "moves 5 of the 90")
 }
 
@@ -283,7 +283,7 @@ func expectGuard(t *testing.T, newSettings func() api.Document, edit func(*api.D
 		order.Force = true
 	}
 	if change := post[api.Change](t, client, "/v1/import", nil, order); change.Count == 0 {
-		t.Error("the import changes nothing")
+		t.Error("the import changed nothing")
 	}
 }
 
@@ -296,12 +296,12 @@ func expectForceRequired(t *testing.T, b *admintest.Boundary, client *api.Client
 
 	var problem *api.Problem
 	if !errors.As(err, &problem) || !problem.Forceable {
-		t.Fatalf("the import does not ask for force: %v", err)
+		t.Fatalf("got %v, want an error that requires force", err)
 	}
 	if !strings.Contains(problem.Text, reason) {
-		t.Errorf("the refusal lacks %q: %v", reason, problem)
+		t.Errorf("rejection does not mention %q: %v", reason, problem)
 	}
 	if b.Index != index {
-		t.Error("the refused import has written to the log")
+		t.Error("the rejected import wrote to the log")
 	}
 }

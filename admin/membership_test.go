@@ -53,7 +53,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 	}
 	for _, consent := range []string{"", "m2"} {
 		if _, err := remove(api.MemberRequest{Consent: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--confirm m3") {
-			t.Errorf("consent %q: %v", consent, err)
+			t.Errorf("confirmation %q: %v", consent, err)
 		}
 	}
 	ch, err := remove(api.MemberRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
@@ -68,12 +68,12 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 		}
 	}
 	if ch, err = remove(api.MemberRequest{Consent: "M3"}); err != nil || ch.Count != 4 || lost() != 3 {
-		t.Errorf("with consent: %v, %+v, %d given up", err, ch, lost())
+		t.Errorf("with confirmation: %v, %+v, %d marked as lost", err, ch, lost())
 	}
 	v := b.View()
 	defer v.Close()
 	if f, ok := v.FormerMember(admintest.M3); !ok || f.Cause != tables.CauseRemoved {
-		t.Errorf("former: %+v", f)
+		t.Errorf("got former member %+v", f)
 	}
 }
 
@@ -121,14 +121,14 @@ func TestTheftCanBeReportedAfterRemoval(t *testing.T) {
 		b.Must(command.KindMemberRemove, command.MemberRemove{Member: admintest.M3, SkipDrain: true})
 		c := newClient(t, b)
 		if err := c.Post(t.Context(), path, nil, api.ChangeRequest{}, new(api.Change)); err == nil {
-			t.Errorf("%s succeeds without a theft", path)
+			t.Errorf("%s succeeded without reporting a theft", path)
 		}
 		if err := c.Post(t.Context(), path, nil, api.ClientRequest{Stolen: true}, new(api.Change)); err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
 		v := b.View()
 		if tokens := slices.Collect(v.Tokens()); len(tokens) > 0 {
-			t.Errorf("%s leaves %d tokens", path, len(tokens))
+			t.Errorf("%s left %d tokens, want 0", path, len(tokens))
 		}
 		v.Close()
 		if got := newServer(b).Status(t.Context()).Boundary.StolenMember; got != wantStolen {
@@ -166,7 +166,7 @@ func TestStoppingMemberMustLeaveEnoughHolders(t *testing.T) {
 		req.DryRun = true
 		err := newClient(t, b).Post(t.Context(), "/v1/members/m2/"+tt.op, nil, req, new(api.Change))
 		if (err != nil) != tt.isRefused || err != nil && !strings.Contains(err.Error(), "deferred with 451") {
-			t.Errorf("%s: got %v, want refusal: %t", tt.name, err, tt.isRefused)
+			t.Errorf("%s: got %v, want rejection: %t", tt.name, err, tt.isRefused)
 		}
 	}
 }

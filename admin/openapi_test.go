@@ -327,7 +327,7 @@ func (g *generator) define(t reflect.Type) string {
 	g.names[t] = name
 	properties := object{}
 	schema := object{"type": "object", "properties": properties}
-	g.schemas[name] = schema // before the fields, which may refer to it
+	g.schemas[name] = schema // register it first, since its fields may refer to it
 	if text := g.comment(t, ""); text != "" {
 		schema["description"] = text
 	}

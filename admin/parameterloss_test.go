@@ -37,19 +37,19 @@ func TestParametersThatRemoveMailImmediatelyNeedConfirmation(t *testing.T) {
 		}
 		for _, consent := range []string{"", "another"} {
 			if _, err := set("3s", consent, false); err == nil || !strings.Contains(err.Error(), c.loss) {
-				t.Errorf("%s with consent %q: %v", c.name, consent, err)
+				t.Errorf("%s with confirmation %q: %v", c.name, consent, err)
 			}
 		}
 		file := api.ImportRequest{Document: api.Document{Parameters: map[string]string{c.name: "3s"}}, Force: true}
 		if err := client.Post(t.Context(), "/v1/import", nil, file, new(api.Change)); err == nil || !strings.Contains(err.Error(), c.loss) {
-			t.Errorf("%s in an import without consent: %v", c.name, err)
+			t.Errorf("%s in an import without confirmation: %v", c.name, err)
 		}
 		b.Pass(time.Hour)
 		if change, err := set("3s", "", true); err != nil || !strings.Contains(strings.Join(change.Warnings, " "), c.loss) {
 			t.Errorf("%s in a dry run: %q, %v", c.name, change.Warnings, err)
 		}
 		if change, err := set("3s", "test", false); err != nil || change.Count != 1 {
-			t.Errorf("%s with consent: %+v, %v", c.name, change, err)
+			t.Errorf("%s with confirmation: %+v, %v", c.name, change, err)
 		}
 	}
 }

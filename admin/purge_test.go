@@ -31,14 +31,14 @@ func TestPurgeNeedsConfirmationAndKeepsOtherMail(t *testing.T) {
 		t.Error("mail was purged without a client or sender")
 	}
 	if err := c.Post(t.Context(), path, bomber, api.PurgeRequest{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
-		t.Errorf("without consent: %v", err)
+		t.Errorf("without confirmation: %v", err)
 	}
 	preview := post[api.Change](t, c, path, bomber, api.PurgeRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if preview.Count != 1 || len(preview.Items) != 2 {
-		t.Errorf("the preview is %+v", preview)
+		t.Errorf("got preview %+v", preview)
 	}
 	if !exists(flood) {
-		t.Fatal("mail was purged without consent")
+		t.Fatal("mail was purged without confirmation")
 	}
 	post[api.Change](t, c, path, bomber, api.PurgeRequest{Consent: "test"})
 	for id, want := range map[mail.ID]bool{flood: false, queued: true, other: true} {

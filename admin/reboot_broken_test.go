@@ -48,7 +48,7 @@ func (s *testSite) expectRoles(activation uint64, isPaused bool) {
 	var roles api.Roles
 	err := json.Unmarshal(s.send(http.MethodGet, "/v1/databases/DB1/roles", nil).Body.Bytes(), &roles)
 	if err != nil || roles.Activation != activation || roles.IsPaused != isPaused {
-		s.t.Errorf("the roles are %+v (%v), want activation %d and paused %t", roles, err, activation, isPaused)
+		s.t.Errorf("got roles %+v (%v), want activation %d and paused %t", roles, err, activation, isPaused)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestUsersDoNotWaitForABrokenServer(t *testing.T) {
 			s.hold("healthy", "impaired")
 			breakServer(s)
 			if s.shutDown("a"); !s.failOver() {
-				t.Errorf("%s: users wait", name)
+				t.Errorf("%s: no failover, so users are left waiting", name)
 			}
 		})
 	}
@@ -187,7 +187,7 @@ func TestStatusIsCriticalIfIMAPIsBrokenOnBothServers(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.hold("broken", "broken")
 		if st := s.status(); st.Health != "critical" || st.Answers.Readable.Value != api.ValueNo {
-			t.Errorf("health is %s, readable is %+v", st.Health, st.Answers.Readable)
+			t.Errorf("got health %s and readable %+v", st.Health, st.Answers.Readable)
 		}
 	})
 }
@@ -207,7 +207,7 @@ func TestFailbackRequiresASelfTestAndAComparison(t *testing.T) {
 
 func TestFailbackIsManualAfterAnHourOfDowntime(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
-		for _, downtime := range []time.Duration{61 * time.Minute, time.Minute} { // a second reboot must not reset it
+		for _, downtime := range []time.Duration{61 * time.Minute, time.Minute} { // a second, short reboot must not reset the downtime
 			s.shutDown("a")
 			s.Pass(downtime)
 			s.boot("a")
@@ -257,7 +257,7 @@ func TestFailoverResubmitsEverythingSinceTheSnapshot(t *testing.T) {
 			v := s.View()
 			defer v.Close()
 			if got := failover.ResubmitStartFor(v.Tables, s.database(), "b", 0, s.Now).Through; got != snapshotAt {
-				t.Errorf("%s reverted: b counts as complete through %s, want %s", reverted, got, snapshotAt)
+				t.Errorf("%s reverted: got data-through time %s for b, want %s", reverted, got, snapshotAt)
 			}
 		})
 	}
@@ -274,12 +274,12 @@ func TestRevertedServerStaysActiveWhileActivationIsSuspended(t *testing.T) {
 		s.expectActive("a")
 		s.expectCommand("mailraft database activate DB1 --copy a --data-through " + snapshotAt.String())
 		if health := s.status().Health; health != "critical" {
-			t.Errorf("health is %s", health)
+			t.Errorf("got health %s", health)
 		}
 
 		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "a", DataThrough: api.MomentAt(snapshotAt)})
 		if st := s.status(); st.Health == "critical" {
-			t.Errorf("the suggested command has left %q", st.Reasons)
+			t.Errorf("still critical after the suggested command: %q", st.Reasons)
 		}
 	})
 }

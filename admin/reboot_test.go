@@ -151,7 +151,7 @@ func (s *testSite) expectActive(want string) {
 func (s *testSite) expectProblem(text string) {
 	s.t.Helper()
 	if reasons := s.status().Reasons; !strings.Contains(strings.Join(reasons, "\n"), text) {
-		s.t.Errorf("the problems %q lack %q", reasons, text)
+		s.t.Errorf("got problems %q, want one containing %q", reasons, text)
 	}
 }
 
@@ -274,7 +274,7 @@ func TestRebootsInEitherOrderLeaveTheSiteAsItWas(t *testing.T) {
 
 			s.expectActive("a")
 			if st := s.status(); st.Health != "healthy" {
-				t.Errorf("the order %s has left %q", order, st.Reasons)
+				t.Errorf("reboot order %s: got problems %q, want none", order, st.Reasons)
 			}
 		})
 	}
@@ -286,15 +286,15 @@ func TestUsersWaitTenMinutesForARebootIfTheStandbyIsImpaired(t *testing.T) {
 		s.shutDown("a")
 		s.Pass(9 * time.Minute)
 		if s.failOver() {
-			t.Error("the failover has not waited")
+			t.Error("failed over without waiting for the reboot")
 		}
 		if got, want := s.status().Actions[0].Command, "mailraft database activate DB1 --copy b --force"; got != want {
-			t.Errorf("the first remedy is %q, want %q", got, want)
+			t.Errorf("got first fix %q, want %q", got, want)
 		}
 
 		s.Pass(time.Minute)
 		if !s.failOver() {
-			t.Error("the failover still waits")
+			t.Error("no failover after the reboot wait expired")
 		}
 
 		s.boot("a")
@@ -310,7 +310,7 @@ func TestStatusDoesNotPromiseFailoverToSuspendedCopy(t *testing.T) {
 		s.shutDown("a")
 
 		if reasons := s.status().Reasons; strings.Contains(strings.Join(reasons, "\n"), "failing over in") {
-			t.Errorf("the problems are %q", reasons)
+			t.Errorf("status promises a failover: %q", reasons)
 		}
 	})
 }
@@ -322,12 +322,12 @@ func TestWaitForARebootEndsWhenDovecotIsBack(t *testing.T) {
 		s.Pass(time.Second)
 		s.hostOp("a", ops.Boot)
 		if s.failOver() {
-			t.Error("the failover has come between the boot and the start of Dovecot")
+			t.Error("failed over after the boot, before Dovecot had started")
 		}
 
 		s.SetHealth("DB1", "a", true)
 		if !s.failOver() {
-			t.Error("a crash after the reboot causes no failover")
+			t.Error("no failover for a crash after the reboot")
 		}
 	})
 }
@@ -338,7 +338,7 @@ func TestUsersWaitForARebootIfTheHandoverFindsAFailingMailbox(t *testing.T) {
 		s.shutDown("a")
 		s.expectActive("a")
 		if s.failOver() {
-			t.Error("the failover has not waited")
+			t.Error("failed over without waiting for the reboot")
 		}
 	})
 }
@@ -348,7 +348,7 @@ func TestReplicationFailureAtShutdownDoesNotDelayFailover(t *testing.T) {
 		s.hostOp("a", ops.Shutdown)
 		s.reportRun(command.DatabaseChange{Failures: 1, Failed: []api.FailedMailbox{{Mailbox: api.AllMailboxes}}})
 		if !s.failOver() {
-			t.Error("the failover waits")
+			t.Error("failover was delayed")
 		}
 	})
 }
@@ -394,7 +394,7 @@ func TestNoFailbackAfterCrashOrManualActivation(t *testing.T) {
 
 				s.expectActive("b")
 				if st := s.status(); st.Health != "healthy" {
-					s.t.Errorf("the problems are %q", st.Reasons)
+					s.t.Errorf("got problems %q", st.Reasons)
 				}
 			})
 		})
@@ -461,12 +461,12 @@ func TestFailedFailbackClosesSessionsOnlyThreeTimes(t *testing.T) {
 			s.hostOp("a", ops.Failback)
 			s.runHealthy(time.Minute)
 			if minute == 5 && s.closings != 1 {
-				t.Errorf("the sessions were ended %d times in the first minutes", s.closings)
+				t.Errorf("sessions were closed %d times in the first few minutes, want 1", s.closings)
 			}
 		}
 
 		if s.closings != 3 {
-			t.Errorf("the sessions were ended %d times", s.closings)
+			t.Errorf("sessions were closed %d times, want 3", s.closings)
 		}
 		s.expectProblem("3 attempts have failed: some mailboxes failed to sync")
 	})
@@ -496,7 +496,7 @@ func TestBootCancelsAnUnfinishedHandover(t *testing.T) {
 
 		s.hostOp("a", ops.Boot)
 		if s.database().SwitchoverDeadline != 0 {
-			t.Error("users still wait")
+			t.Error("the boot did not clear the switchover deadline")
 		}
 	})
 }
@@ -506,7 +506,7 @@ func TestSwitchoverToImpairedServerWarns(t *testing.T) {
 		s.ReportServer("b", admintest.HealthyServer(api.FindingUserReplication))
 		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"}).Body.String()
 		if !strings.Contains(reply, "passwords may be out of date") {
-			t.Errorf("the reply is %s", reply)
+			t.Errorf("got response %s", reply)
 		}
 	})
 }

@@ -86,7 +86,7 @@ func TestRemovingGroupMemberRequiresForceInAnyOrder(t *testing.T) {
 
 		err := clientOf(t, newServer(b)).Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{Remove: tt.remove}, new(any))
 		if (err != nil) != tt.needsForce || err != nil && !strings.Contains(err.Error(), "all@example.test") {
-			t.Errorf("removing %v: got %v, want a refusal: %t", tt.remove, err, tt.needsForce)
+			t.Errorf("removing %v: got %v, want rejection: %t", tt.remove, err, tt.needsForce)
 		}
 	}
 }

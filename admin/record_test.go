@@ -41,7 +41,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 		{"/v1/databases", api.DatabaseRequest{ChangeRequest: by, Op: "copy-add", Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "lmtp://127.0.0.2:24"}}}, []string{`kind=copy name=DB1/b action=add`}},
 		{"/v1/databases/DB1/activate", api.ActivateRequest{ChangeRequest: by, Copy: "b"}, []string{`kind=database name=DB1 action=activate from="copy a, activation 1" to="copy b, activation 2`}},
 		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m2"}, []string{`kind=member name=m2 action=lead`}},
-		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m1"}, nil}, // it leads already
+		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m1"}, nil}, // already the leader
 		{"/v1/queues/suspend", api.QueueRequest{ChangeRequest: by, Keys: []mail.QueueKey{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
 		{"/v1/directory", api.DirectoryRequest{ChangeRequest: api.ChangeRequest{By: "root", DryRun: true}, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
 	} {
@@ -109,7 +109,7 @@ func TestAuditRecordSizeIsLimited(t *testing.T) {
 	for i := range maxAuditChanges + 5 {
 		items = append(items, api.ChangeItem{Kind: "domain", Name: fmt.Sprint(i), Action: "set", From: strings.Repeat("a", 99)}, api.ChangeItem{Kind: "domain", Action: "none"})
 	}
-	items = append(items, api.ChangeItem{Kind: "copy", Name: "DB1/b", Action: "report"}) // by a program, every few seconds
+	items = append(items, api.ChangeItem{Kind: "copy", Name: "DB1/b", Action: "report"}) // automated, and sent every few seconds
 	r := newAuditRecord(api.ChangeRequest{By: "ann"}, items)
 	last := r.Changes[len(r.Changes)-1]
 	if len(r.Changes) != maxAuditChanges || r.Omitted != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {

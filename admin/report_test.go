@@ -55,7 +55,7 @@ func TestReportsNeedBothNamesOnlyWithMoreThanTwoCopies(t *testing.T) {
 		}
 	}
 	if err := c.Post(t.Context(), reportPath, nil, api.CopyReport{Copy: "b", From: "b", DataThrough: at(b.Now)}, new(api.Change)); err == nil {
-		t.Error("a copy was filled from itself")
+		t.Error("accepted a report of a copy replicating from itself")
 	}
 }
 
@@ -76,7 +76,7 @@ func TestFailedMailboxesAreListedUntilSuccessfulReport(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	if n := len(get[api.List[api.BoundaryEvent]](t, c, "/v1/events").Items); n != events {
-		t.Errorf("the events have grown from %d to %d events", events, n)
+		t.Errorf("event count grew from %d to %d", events, n)
 	}
 	if s := statusSeenBy(b, tables.RoleReader); !strings.Contains(s, "failed for 100 mailboxes; anna0: /home/anna is locked") {
 		t.Errorf("a reader sees %s", s)
@@ -182,7 +182,7 @@ func TestStatusWarnsOfAnExceptionUnlessItIsDisabled(t *testing.T) {
 		t.Errorf("the status does not say how much time is left: %s", reasons)
 	}
 	if replicationOf(t, c).Stale {
-		t.Error("one mailbox makes the copy stale")
+		t.Error("one lagging mailbox made the whole copy stale")
 	}
 	if strings.Contains(statusSeenBy(b, tables.RoleMonitor), "anna") {
 		t.Error("a monitor sees the name of the exception")
@@ -197,8 +197,8 @@ func TestActivationDryRunStartsAtEarliestException(t *testing.T) {
 	reportException(t, b, c, false)
 
 	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
-	if reply.DataThrough.Sub(reply.Start) != 25*time.Hour { // with the slack
-		t.Errorf("the copy is complete up to %v, and the request begins at %v", reply.DataThrough, reply.Start)
+	if reply.DataThrough.Sub(reply.Start) != 25*time.Hour { // includes the slack
+		t.Errorf("got data-through time %v and request start %v, want them 25h apart", reply.DataThrough, reply.Start)
 	}
 }
 
@@ -235,7 +235,7 @@ func TestActivationWarnsOfADisabledAccountThatIsBehind(t *testing.T) {
 	reportException(t, b, c, true)
 
 	if warnings := strings.Join(planActivationOfB(t, c).Warnings, "\n"); !strings.Contains(warnings, "anna@example.test") {
-		t.Errorf("the warnings are: %s", warnings)
+		t.Errorf("got warnings: %s", warnings)
 	}
 }
 
@@ -251,7 +251,7 @@ func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) 
 
 	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be resubmitted: mailboxes that are behind") {
-		t.Errorf("the warnings are: %s", warnings)
+		t.Errorf("got warnings: %s", warnings)
 	}
 }
 
@@ -276,12 +276,12 @@ func TestQuarantineWarningSurvivesFailoverAndFailedRun(t *testing.T) {
 	failed := []api.FailedMailbox{{Mailbox: api.AllMailboxes}}
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", Failed: failed})
 	if !isWarned() {
-		t.Error("the warning has ended without a good report")
+		t.Error("the warning cleared without a successful report")
 	}
 
 	b.Pass(time.Minute)
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", DataThrough: at(b.Now)})
 	if isWarned() {
-		t.Error("the warning stays after a report without quarantined mail")
+		t.Error("the warning did not clear after a report without quarantined mail")
 	}
 }

@@ -97,7 +97,7 @@ func TestRequests(t *testing.T) {
 	made := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "db1", Start: at(admintest.Start),
 		ChangeRequest: api.ChangeRequest{By: "op", Reason: "T-1"}, CorrelationID: "x", Rate: 7, Unresponsive: "m3"})
 	if made.ID != "1" || made.Index != b.Index {
-		t.Fatalf("made %+v", made)
+		t.Fatalf("got new request %+v", made)
 	}
 	r := get[api.OneRequest](t, c, "/v1/requests/1")
 	if r.State != "running" || r.Database != "DB1" || r.Start != admintest.Start || r.End != b.Now+1 || r.By != "op" || r.Reason != "T-1" ||
@@ -112,10 +112,10 @@ func TestRequests(t *testing.T) {
 	}
 	list := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items
 	if len(list) != 1 || list[0].Origin != delivered || list[0].Request != "1" || list[0].State != api.StateReady {
-		t.Fatalf("its messages: %+v", list)
+		t.Fatalf("got resubmitted messages %+v", list)
 	}
 	if d := get[api.OneMessage](t, c, "/v1/messages/"+delivered.String()).Detail; !slices.Equal(d.Resubmitted, []mail.ID{list[0].ID}) {
-		t.Errorf("made of the origin: %v", d.Resubmitted)
+		t.Errorf("got resubmissions %v for the original message", d.Resubmitted)
 	}
 	beside := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1"})
 	advance(b, 2)
@@ -140,7 +140,7 @@ func TestRequests(t *testing.T) {
 	b.Now = b.Now.Add(time.Minute)
 	b.Accept(9, "ann@client.test", 1000, "bob@example.test")
 	if done := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items; len(done) != 1 || done[0].ID != list[0].ID {
-		t.Errorf("its messages, when it has ended: %+v", done)
+		t.Errorf("after the request completed, got messages %+v", done)
 	}
 	again := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1"})
 	advance(b, 3)
@@ -164,7 +164,7 @@ func TestShadowRequestReplacesLostPrimarySafetyNet(t *testing.T) {
 		t.Errorf("served by the shadow: %+v", r)
 	}
 	if list := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items; len(list) != 1 || list[0].Request != "2" {
-		t.Errorf("messages of both: %+v", list)
+		t.Errorf("got messages %+v, want the shadow request's only", list)
 	}
 }
 
@@ -214,10 +214,10 @@ func TestRequestErrors(t *testing.T) {
 		}
 	}
 	if r := get[api.OneRequest](t, c, "/v1/requests/1"); r.State != "running" {
-		t.Errorf("touched: %+v", r)
+		t.Errorf("request was modified: %+v", r)
 	}
-	if b.Index != before+4 { // commands that the state machine refused
-		t.Errorf("%d entries", b.Index-before)
+	if b.Index != before+4 { // commands that the state machine rejected
+		t.Errorf("got %d log entries, want 4", b.Index-before)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestActivate(t *testing.T) {
 	var p *api.Problem
 	err := c.Post(t.Context(), "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", From: "b", FromActivation: 7}, new(any))
 	if !errors.As(err, &p) || p.Status != 409 {
-		t.Errorf("wrong active copy expected: %v", err)
+		t.Errorf("activation from the wrong copy: got %v, want status 409", err)
 	}
 	if p := tried.Plan; p.Sent != 2 || p.Matched != 2 || p.Messages != 1 || p.Bytes != 1000 || p.Partial || p.Index != tried.AsOf.Index || p.Rate != 2000 {
 		t.Errorf("planned: %+v", p)
@@ -256,7 +256,7 @@ func TestActivate(t *testing.T) {
 	if again.Start != a.Start || again.Plan.Sent != 2 || !strings.HasSuffix(again.StartReason, "including mail still pending from an earlier activation") {
 		t.Errorf("taken over: %+v %+v", again, again.Plan)
 	}
-	// After copy b has the mail, copy a still lacks it.
+	// Delivering the mail to copy b doesn't restore it on copy a.
 	advance(b, 1)
 	m := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items[0]
 	ok := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "b", Activation: 2}
@@ -291,7 +291,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 	o.DryRun = false
 	p = post[api.AddedRequest](t, c, "/v1/requests", nil, o)
 	if r := get[api.OneRequest](t, c, "/v1/requests/1"); !slices.Equal(r.Gaps, want) || !strings.Contains(strings.Join(p.Warnings, ""), "will be missing") {
-		t.Errorf("made: %+v %q", r.Gaps, p.Warnings)
+		t.Errorf("got gaps %+v and warnings %q", r.Gaps, p.Warnings)
 	}
 	o.Start = at(held)
 	if p = post[api.AddedRequest](t, c, "/v1/requests", nil, o); strings.Contains(strings.Join(p.Warnings, ""), "will be missing") {
@@ -346,7 +346,7 @@ func TestRequestExplainsWhyNothingMatches(t *testing.T) {
 		for _, row.order.DryRun = range []bool{true, false} {
 			added = post[api.AddedRequest](t, c, "/v1/requests", nil, row.order)
 			if got := strings.Join(added.Warnings, ""); !strings.Contains(got, row.warning) || (got == "") != (row.warning == "") {
-				t.Errorf("row %d: the warning is %q, want %q", i, got, row.warning)
+				t.Errorf("row %d: got warning %q, want %q", i, got, row.warning)
 			}
 		}
 
@@ -363,6 +363,6 @@ func TestRequestWarnsAboutSkippedQueueID(t *testing.T) {
 
 	added := post[api.AddedRequest](t, newClient(t, b), "/v1/requests", nil, api.CreateResubmitRequest{IDs: []mail.ID{queued, delivered}})
 	if len(added.Warnings) != 2 || !strings.Contains(added.Warnings[1], queued.String()) {
-		t.Errorf("the warnings are %q, want one about duplicates and one about %s", added.Warnings, queued)
+		t.Errorf("got warnings %q, want one about duplicates and one about %s", added.Warnings, queued)
 	}
 }

@@ -102,7 +102,7 @@ func TestMissingObjectIsLookedUpAgainAfterCatchUp(t *testing.T) {
 	}
 	var d api.Database
 	if err := clientOf(t, s).Get(t.Context(), "/v1/databases/DB2", nil, &d); err != nil {
-		t.Errorf("a database that this member has not applied yet: %v", err)
+		t.Errorf("fetching a database before this member has applied it: %v", err)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestMissingObjectIsUncertainWithoutQuorum(t *testing.T) {
 	s.CatchUp = func(context.Context) error { return context.DeadlineExceeded }
 	err := clientOf(t, s).Get(t.Context(), "/v1/messages/"+(mail.ID{}).String(), nil, nil)
 	if p := (*api.Problem)(nil); !errors.As(err, &p) || p.Status != http.StatusServiceUnavailable {
-		t.Errorf("a message that is not in an old state: %v", err)
+		t.Errorf("message missing from stale state: got %v, want status 503", err)
 	}
 }
 

@@ -34,7 +34,7 @@ func TestRemovalThatLeavesMailOnOneDiskNeedsConfirmation(t *testing.T) {
 		shape        []int
 		do           func(*admintest.Boundary)
 		order        api.MemberRequest
-		want         string // part of the error or of a warning; if it is empty, the removal must succeed
+		want         string // substring of the error or a warning; if empty, the removal must succeed
 	}{
 		{name: "one of two", shape: pair, member: "m2", want: refusal},
 		{name: "with consent", shape: pair, member: "m2", order: api.MemberRequest{Consent: "m2"}, want: warning},
@@ -69,7 +69,7 @@ func TestRemovalThatLeavesMailOnOneDiskNeedsConfirmation(t *testing.T) {
 			var change api.Change
 			err := newClient(t, b).Post(t.Context(), "/v1/members/"+tt.member+"/remove", nil, tt.order, &change)
 			if (err != nil) != (tt.want == refusal) {
-				t.Fatalf("the error is %v, want %q", err, tt.want)
+				t.Fatalf("got error %v, want %q", err, tt.want)
 			}
 			if got := fmt.Sprint(err, " warning: ", strings.Join(change.Warnings, " warning: ")); !strings.Contains(got, tt.want) {
 				t.Errorf("got %q, want %q", got, tt.want)
@@ -87,7 +87,7 @@ func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
 	}
 	b.Reported = map[mail.MemberID]api.MemberReport{2: {}}
 	if err := replace(); err == nil || !strings.Contains(err.Error(), "m2 is running") {
-		t.Errorf("while m2 answers: %v", err)
+		t.Errorf("while m2 is responding: %v", err)
 	}
 	b.Reported = nil
 	if err := replace(); err != nil {
@@ -123,10 +123,10 @@ func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 			err := newClient(t, b).Post(t.Context(), "/v1/tokens", nil, tt.order, &token)
 
 			if isRefused := err != nil; isRefused != tt.isRefused {
-				t.Errorf("the error is %v", err)
+				t.Errorf("got error %v", err)
 			}
 			if isWarned := token.Warning != ""; isWarned != tt.isWarned {
-				t.Errorf("the warning is %q", token.Warning)
+				t.Errorf("got warning %q", token.Warning)
 			}
 		})
 	}
@@ -157,7 +157,7 @@ func TestNoImmediateRemovalWhileAnotherMemberIsMissingMail(t *testing.T) {
 		"m2 cannot read a file":  {second: unreadable, isRefused: true},
 		"m2 has not looked yet":  {second: complete, do: restart, isRefused: true},
 	} {
-		// The second copy is on the third member, or on all three until the disk of m2 loses it.
+		// The message is stored on m1 and m3, or on all three until m2's disk loses it.
 		for _, holders := range [][]mail.MemberID{{1, 3}, {1, 2, 3}} {
 			t.Run(fmt.Sprint(name, holders), func(t *testing.T) {
 				b := admintest.NewTopology(t, 1, 1, 1)
@@ -173,7 +173,7 @@ func TestNoImmediateRemovalWhileAnotherMemberIsMissingMail(t *testing.T) {
 				}
 				err = c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberRequest{Now: true}, new(api.Change))
 				if (err != nil) != tt.isRefused {
-					t.Errorf("remove at once: %v", err)
+					t.Errorf("immediate removal: %v", err)
 				}
 			})
 		}

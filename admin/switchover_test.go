@@ -48,7 +48,7 @@ func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan
 		}
 		select {
 		case err := <-result:
-			t.Fatalf("the activation has not waited for the service: %v", err)
+			t.Fatalf("the activation did not wait for the replication service: %v", err)
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -81,7 +81,7 @@ func TestUsersReturnIfFinalSyncFails(t *testing.T) {
 	_, c := newPair(t)
 	err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"}, api.FailedMailbox{Mailbox: "anna"})
 	if p := (*api.Problem)(nil); !errors.As(err, &p) || !p.Forceable || !strings.Contains(p.Text, "anna") {
-		t.Errorf("got %v, want a problem that names the mailbox, and can be forced", err)
+		t.Errorf("got %v, want a problem that names the mailbox and can be forced", err)
 	}
 	if got, want := rolesOf(t, c), (api.Roles{Active: "a", Activation: 1}); got != want {
 		t.Errorf("roles %+v, want %+v", got, want)
@@ -98,7 +98,7 @@ func TestFailedCatchUpLeavesCopyOpen(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	if rolesOf(t, c).Switchover != 0 {
-		t.Error("the copy is closed during the catch-up")
+		t.Error("users were locked out during the catch-up")
 	}
 
 	run := api.RunState{Prepares: true, CatchUp: rolesOf(t, c).CatchUp}
@@ -135,7 +135,7 @@ func TestSwitchoverStopsWaitingForADeadServer(t *testing.T) {
 // administrator switches DB2.
 func TestOutdatedActivationLeavesCopyOpen(t *testing.T) {
 	b, c := newPair(t)
-	b.Pass(forcedTimeout) // a forced activation does not wait for a silent service
+	b.Pass(forcedTimeout) // a forced activation doesn't wait for a service that has stopped reporting
 	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", Force: true})
 	copies := []tables.Copy{{Name: "b", Addr: "lmtp://b.example.test:24"}, {Name: "a", Addr: "lmtp://a.example.test:24"}}
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: copies})
@@ -150,7 +150,7 @@ func TestOutdatedActivationLeavesCopyOpen(t *testing.T) {
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
 	<-result
 	if roles := get[api.Roles](t, c, "/v1/databases/DB2/roles"); roles.Switchover != 0 {
-		t.Errorf("the command has ended, and DB2 is closed: %+v", roles)
+		t.Errorf("DB2's users are still locked out after the command returned: %+v", roles)
 	}
 }
 
@@ -172,7 +172,7 @@ func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasSeeded(t *testing.T) {
 		t.Error("damaged mailboxes block a failover")
 	}
 	if replicationOf(t, c).LossFrom != 0 {
-		t.Error("a copy that was rolled back keeps its time")
+		t.Error("a rolled-back copy kept its data-through time")
 	}
 	if isAllowed(api.RunState{Damage: api.Emptied}) || isAllowed(api.RunState{Damage: api.RolledBack}) {
 		t.Error("an emptied copy can be activated before it is seeded")
@@ -206,24 +206,24 @@ func TestStatusAndQueuesShowMailHeldBySwitchover(t *testing.T) {
 
 	st := get[api.Status](t, c, "/v1/status")
 	if !strings.Contains(st.Headline.Text, "switchover") {
-		t.Errorf("the headline does not name the switch: %s", st.Headline.Text)
+		t.Errorf("headline does not mention the switchover: %s", st.Headline.Text)
 	}
 	if st.Answers.Delivered.Value == api.ValueOK {
 		t.Errorf("the status says that mail is delivered: %+v", st.Answers.Delivered)
 	}
 	if got := st.Flow.Out[0].State; got != api.FlowWaiting {
-		t.Errorf("the flow to the database is %q, want %q", got, api.FlowWaiting)
+		t.Errorf("got database flow %q, want %q", got, api.FlowWaiting)
 	}
 	if got := get[api.List[api.Queue]](t, c, "/v1/queues").Items[0].Switchover; got != deadline {
-		t.Errorf("the queue waits until %v, want %v", got, deadline)
+		t.Errorf("queue is held until %v, want %v", got, deadline)
 	}
 
 	b.Pass(wait + time.Second)
 	if st := get[api.Status](t, c, "/v1/status"); strings.Contains(strings.Join(st.Reasons, " "), "switchover") {
-		t.Errorf("the switch is reported after its deadline: %q", st.Reasons)
+		t.Errorf("switchover is still reported after its deadline: %q", st.Reasons)
 	}
 	if got := get[api.List[api.Queue]](t, c, "/v1/queues").Items[0].Switchover; got != 0 {
-		t.Errorf("after the deadline, the queue waits until %v", got)
+		t.Errorf("after the deadline, the queue is still held until %v", got)
 	}
 }
 
@@ -236,7 +236,7 @@ func TestForcedCatchUpDoesNotShortenFinalSync(t *testing.T) {
 		s.handler.ServeHTTP(httptest.NewRecorder(), request)
 
 		if got, want := time.Since(began), forcedTimeout/2+forcedTimeout; got != want {
-			t.Errorf("the service has got %s of virtual time, want %s", got, want)
+			t.Errorf("the service was given %s of virtual time, want %s", got, want)
 		}
 	})
 }

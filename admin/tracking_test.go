@@ -25,7 +25,7 @@ func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	b.AcceptSamples()
 	c := clientOf(t, s)
 	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) != 1 || events[0].Event != "accepted" {
-		t.Errorf("expired messages are left out if another one with their Message-ID exists: %+v", events)
+		t.Errorf("got %+v, want the expired message's event even though another message has its Message-ID", events)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestTrackReportsUnreachableMembers(t *testing.T) {
 		t.Error("a message in the queue has no events")
 	}
 	if !slices.Equal(queued.Unreachable, []string{"m2"}) {
-		t.Errorf("the reply names %q as silent, expected m2", queued.Unreachable)
+		t.Errorf("got unreachable members %q, want m2", queued.Unreachable)
 	}
 	err := c.Get(t.Context(), "/v1/track", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
 	if err == nil || !strings.Contains(err.Error(), "m2 did not respond") {
@@ -116,7 +116,7 @@ func TestTrackedMessagesHaveNoNullLists(t *testing.T) {
 	}
 	v := b.View()
 	defer v.Close()
-	if d := view.Detail(v, &tables.Message{}, view.NamesOf(v)); d.Envelope == nil { // of rejected mail
-		t.Error("the recipients of the envelope are null")
+	if d := view.Detail(v, &tables.Message{}, view.NamesOf(v)); d.Envelope == nil { // as for rejected mail
+		t.Error("envelope recipients are null")
 	}
 }

@@ -85,7 +85,7 @@ func (s *failoverSite) expectWarning(want bool) {
 func (s *failoverSite) expectMessages(want int) {
 	s.t.Helper()
 	if n := len(s.messages()); n != want {
-		s.t.Errorf("%d messages are stored, want %d", n, want)
+		s.t.Errorf("got %d stored messages, want %d", n, want)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 				t.Errorf("resubmitted to %v, want %v", got, mishap.missing)
 			}
 			if r := get[api.OneRequest](t, s.c, "/v1/requests/2"); r.State != api.RequestCompleted || !slices.Equal(added.Warnings, []string{duplicatesWarning}) {
-				t.Errorf("the request is %s, with warnings %q", r.State, added.Warnings)
+				t.Errorf("got request state %s and warnings %q", r.State, added.Warnings)
 			}
 			s.expectWarning(false)
 			s.age(49 * time.Hour)
@@ -167,7 +167,7 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 		t.Run(name+"/dismiss", func(t *testing.T) {
 			s := afterWeekend(t)
 			if got := fmt.Sprint(s.change(ops.Cancel).Warnings); !strings.Contains(got, "anna@") || !strings.Contains(got, "will be deleted") {
-				t.Errorf("the dismissal says %s", got)
+				t.Errorf("dismissal returned %s", got)
 			}
 			s.expectWarning(false)
 			s.age(0)
@@ -180,7 +180,7 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 			s.expectMessages(1)
 			purged := post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Consent: "test"})
 			if !strings.Contains(fmt.Sprint(purged.Warnings), "still missing 1") {
-				t.Errorf("the purge says %q", purged.Warnings)
+				t.Errorf("purge returned warnings %q", purged.Warnings)
 			}
 			s.expectMessages(0)
 		})
@@ -257,7 +257,7 @@ func TestRestoreWarnsThatAnOpenRequestKeepsItsUnsentMail(t *testing.T) {
 	s.change(ops.Suspend)
 	added := post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
 	if got := fmt.Sprint(added.Warnings); !strings.Contains(got, "request 1 is still suspended") {
-		t.Errorf("the warnings are %s", got)
+		t.Errorf("got warnings %s", got)
 	}
 }
 

@@ -51,7 +51,7 @@ func TestInterruptedRequestDoesNotBlameTheMember(t *testing.T) {
 
 	err := c.Post(ctx, "/v1/databases/DB1/activate", nil, ActivateRequest{}, new(any))
 	if errors.Is(err, ErrUnreachable) {
-		t.Errorf("the member is blamed: %v", err)
+		t.Errorf("got %v, want an error other than ErrUnreachable", err)
 	}
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want a cancelled request", err)

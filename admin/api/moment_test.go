@@ -12,7 +12,7 @@ func TestMoment(t *testing.T) {
 	for _, tt := range []struct {
 		text string
 		want mail.Time
-		back string // as it is written again
+		back string // expected result of formatting it again
 	}{
 		{"", 0, ""},
 		{"0", now, "0s"},
@@ -29,13 +29,13 @@ func TestMoment(t *testing.T) {
 	}
 	for _, text := range []string{"yesterday", "-2h", "2026-03-01", "12"} {
 		if m, err := ParseMoment(text); err == nil {
-			t.Errorf("%q is %v", text, m)
+			t.Errorf("ParseMoment(%q) = %v, want an error", text, m)
 		}
 	}
 }
 
 func TestTimeOfDayIsNotParsedAsDuration(t *testing.T) {
 	if m, err := ParseMoment("12:30"); err == nil {
-		t.Errorf("12:30 is accepted as %+v", m)
+		t.Errorf("12:30 parsed as %+v, want an error", m)
 	}
 }

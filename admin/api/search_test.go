@@ -64,7 +64,7 @@ func TestTimesAreParsedInUserTimeZone(t *testing.T) {
 		}
 	}
 	if _, err := ParseLocalMoment("25:00", sunday, EdgeStart); err == nil {
-		t.Error("25:00 is taken for a time")
+		t.Error("25:00 was parsed as a time")
 	}
 }
 

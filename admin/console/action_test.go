@@ -21,7 +21,7 @@ func TestActionsAreSentWithNameAndReason(t *testing.T) {
 	}
 	want := []string{`/v1/queues/suspend {"reason":"new disk","by":"anna","keys":["db/DB1"]}`}
 	if got := c.member.takeChanges(); !slices.Equal(got, want) {
-		t.Errorf("orders: %q, want %q", got, want)
+		t.Errorf("got changes %q, want %q", got, want)
 	}
 }
 
@@ -34,7 +34,7 @@ func TestRedirectChangesAllPendingRecipients(t *testing.T) {
 	code, text := c.post("/messages/"+testID.String()+"/redirect", url.Values{"token": {c.token()}, "to": {"carl@example.test"}, "reason": {"left"}}, nil)
 	want := []string{`/v1/messages/redirect {"reason":"left","by":"anna","all":true,"ids":["` + testID.String() + `"],"to":"carl@example.test"}`}
 	if got := c.member.takeChanges(); code != http.StatusOK || !slices.Equal(got, want) {
-		t.Errorf("%d %s; orders: %q, want %q", code, text, got, want)
+		t.Errorf("%d %s; got changes %q, want %q", code, text, got, want)
 	}
 }
 
@@ -77,7 +77,7 @@ func TestPreviewWithoutScripts(t *testing.T) {
 		values.Set(input[1], input[2])
 	}
 	if values.Has("token") {
-		t.Error("the address contains the secret token")
+		t.Error("the URL contains the CSRF token")
 	}
 	if _, text = c.get(page + values.Encode()); !strings.Contains(text, "--start 2d --database DB1") {
 		t.Errorf("the page does not show the new values:\n%s", text)
@@ -90,11 +90,11 @@ func TestTimesInMemberTextOmitMilliseconds(t *testing.T) {
 	c := startConsole(t)
 	c.member.set("GET /v1/events", api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Object: "copy", Name: "DB1/a", Detail: sentence}}})
 	if _, page := c.get(c.base + "/databases"); !strings.Contains(page, want) {
-		t.Errorf("the page lacks %q:\n%s", want, page)
+		t.Errorf("page is missing %q:\n%s", want, page)
 	}
 	c.member.set("POST /v1/queues/retry", api.Change{Items: []api.ChangeItem{{Reason: sentence}}})
 	if _, text := c.post("/queues/retry", url.Values{"token": {c.token()}, "key": {"db/DB1"}}, nil); !strings.Contains(text, want) {
-		t.Errorf("the result is %q, want %q in it", text, want)
+		t.Errorf("got result %q, want it to contain %q", text, want)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
 	_, page := c.get(c.base + "/databases/DB1/activate?copy=b")
 	for _, want := range []string{"no longer in the Safety Net", "must wait for m3", "3 deliveries will be skipped", "timed out"} {
 		if !strings.Contains(page, want) {
-			t.Errorf("the dialog lacks %q", want)
+			t.Errorf("dialog is missing %q", want)
 		}
 	}
 }

@@ -180,7 +180,7 @@ func enterConsole(t *testing.T, config Config) *testConsole {
 	c.host, c.base = "http://"+l.Addr().String(), "http://"+l.Addr().String()+console.access.pathPrefix
 	c.browser.Jar, _ = cookiejar.New(nil)
 	if code, text := c.get(<-c.keys); code != http.StatusOK {
-		t.Fatalf("entering failed: %s", text)
+		t.Fatalf("login failed: %s", text)
 	}
 	return c
 }
@@ -272,7 +272,7 @@ func TestPagesShowTheBoundary(t *testing.T) {
 		}
 	}
 	if orders := c.member.takeChanges(); orders != nil {
-		t.Errorf("looking at pages has changed something: %q", orders)
+		t.Errorf("viewing pages made changes: %q", orders)
 	}
 }
 
@@ -298,7 +298,7 @@ func TestOtherPagesAndUsersCannotAct(t *testing.T) {
 		}
 	}
 	if got := c.member.takeChanges(); got != nil {
-		t.Errorf("a forbidden request has changed something: %q", got)
+		t.Errorf("a forbidden request made changes: %q", got)
 	}
 	if code, text := c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil); code != http.StatusOK {
 		t.Errorf("the same request from our own page: %d %s", code, text)
@@ -310,14 +310,14 @@ func TestLoginURLWorksOnce(t *testing.T) {
 	address := <-c.keys // for the next browser
 	c.browser.Jar, _ = cookiejar.New(nil)
 	if code, _ := c.get(c.base + "/"); code != http.StatusForbidden {
-		t.Errorf("another browser without the address: HTTP status %d", code)
+		t.Errorf("another browser without the login URL: got status %d, want 403", code)
 	}
 	if code, _ := c.get(address); code != http.StatusOK {
-		t.Errorf("the first use of an address: HTTP status %d", code)
+		t.Errorf("first use of a login URL: got status %d, want 200", code)
 	}
 	c.browser.Jar, _ = cookiejar.New(nil)
 	if code, _ := c.get(address); code != http.StatusForbidden {
-		t.Errorf("the second use of an address: HTTP status %d", code)
+		t.Errorf("second use of a login URL: got status %d, want 403", code)
 	}
 }
 
@@ -331,10 +331,10 @@ func TestOnlyClientRoleIsOfferedActions(t *testing.T) {
 				t.Errorf("the page offers to suspend a queue: %t", !mayAct)
 			}
 			base, _ := url.Parse(c.base + "/")
-			token := formToken(c.browser.Jar.Cookies(base)[0].Value) // the pages of a reader have no form
+			token := formToken(c.browser.Jar.Cookies(base)[0].Value) // a reader's pages have no form to take it from
 			c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil)
 			if orders := member.takeChanges(); (len(orders) > 0) != mayAct {
-				t.Errorf("the member got the orders %q", orders)
+				t.Errorf("member received changes %q", orders)
 			}
 		})
 	}
@@ -352,7 +352,7 @@ func TestNothingCanBeChangedWithoutAQuorum(t *testing.T) {
 				t.Error("the page offers an action that cannot be committed")
 			}
 			break
-		} // else it is the status of a moment ago
+		} // otherwise the status is still cached
 	}
 	if code, _ := c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil); code != http.StatusForbidden {
 		t.Errorf("an action without a quorum: HTTP status %d", code)
@@ -439,7 +439,7 @@ func TestCookieAndPagesAreProtectedFromScriptsAndOtherSites(t *testing.T) {
 	} {
 		for _, want := range wanted {
 			if got := r.Header.Get(header); !strings.Contains(got, want) {
-				t.Errorf("%s: %s lacks %s", header, got, want)
+				t.Errorf("%s: %s is missing %s", header, got, want)
 			}
 		}
 	}
@@ -463,7 +463,7 @@ func TestALinkCannotOpenTheEventStream(t *testing.T) {
 	}
 	defer r.Body.Close()
 	if r.StatusCode != http.StatusNotAcceptable {
-		t.Errorf("the reply is %s", r.Status)
+		t.Errorf("got response %s", r.Status)
 	}
 }
 
@@ -479,7 +479,7 @@ func TestEventStreamSendsOnlyWhatHasChanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Body.Close()
-	rounds := []map[string]bool{{}} // the regions that arrived in each one
+	rounds := []map[string]bool{{}} // the regions received in each update
 	for lines := bufio.NewScanner(r.Body); lines.Scan() && len(rounds) < 4; {
 		var x region
 		if data, ok := strings.CutPrefix(lines.Text(), "data: "); ok && json.Unmarshal([]byte(data), &x) == nil {
@@ -491,11 +491,11 @@ func TestEventStreamSendsOnlyWhatHasChanged(t *testing.T) {
 	}
 	for _, id := range []string{"headline", "answers", "flow", "events", "charts", "members", "net"} {
 		if !rounds[0][id] {
-			t.Errorf("the region %s is missing in the first update", id)
+			t.Errorf("region %s is missing from the first update", id)
 		}
 	}
 	if len(rounds[1])+len(rounds[2]) > 0 {
-		t.Errorf("regions were sent again though nothing has changed: %v", rounds[1:])
+		t.Errorf("unchanged regions were sent again: %v", rounds[1:])
 	}
 }
 
@@ -520,7 +520,7 @@ func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 		}
 	}
 	if n := c.member.countRequests("/v1/tracking"); n != 1 {
-		t.Errorf("%d searches for one page", n)
+		t.Errorf("loading one page ran %d searches", n)
 	}
 }
 
@@ -567,7 +567,7 @@ func TestSetupStepsDisappearAfterFirstMessage(t *testing.T) {
 		c.member.set("GET /v1/rates", api.Rates{Accepted: x.accepted})
 		_, text := c.get(c.base + "/")
 		if got := strings.Contains(text, "Getting started"); got != x.steps {
-			t.Errorf("%s: the overview shows the first steps: %v", name, got)
+			t.Errorf("%s: overview shows the setup checklist: %v", name, got)
 		}
 	}
 }
@@ -589,6 +589,6 @@ func TestChartsUsePageTimeZone(t *testing.T) {
 	m := snapshot{clock: clock{now, time.FixedZone("", 5*3600+1800)}}
 	start := mail.At(time.Date(2026, 12, 21, 20, 10, 0, 0, time.UTC))
 	if got, want := drawCharts(m, api.Rates{Start: start}, nil)[0].Start, 60+40; got != want {
-		t.Errorf("the chart begins at minute %d of the day, want %d", got, want)
+		t.Errorf("chart starts at minute %d of the day, want %d", got, want)
 	}
 }

@@ -20,7 +20,7 @@ func TestFlowKeepsTheBusiestRowsWithProblems(t *testing.T) {
 	}
 	want := []string{"slow3", "slow4", "slow5", "slow6", "slow7", "slow8", "3 others"}
 	if !slices.Equal(names, want) {
-		t.Errorf("the rows are %q, want %q", names, want)
+		t.Errorf("got rows %q, want %q", names, want)
 	}
 }
 
@@ -38,6 +38,6 @@ func TestOverviewGroupsMembersByShard(t *testing.T) {
 	_, page := c.get(c.base + "/")
 	order := regexp.MustCompile(`(?s)>Shard 1<.*2 of 2 up.*>a1<.*>b1<.*>Shard 2<.*1 of 2 up.*>a2<.*>b2<.*>Witness<.*>arbiter<.*hall1`)
 	if !order.MatchString(page) {
-		t.Errorf("the table of members does not match %s:\n%s", order, page)
+		t.Errorf("member table does not match %s:\n%s", order, page)
 	}
 }

@@ -39,7 +39,7 @@ func TestADeliveredMessageShowsTheResultOfItsResubmission(t *testing.T) {
 		recipients := []api.Recipient{{State: api.StateDelivered, SentAgain: again}}
 		m := api.Message{State: api.StateSafetyNet, Detail: &api.MessageDetail{Recipients: recipients}}
 		if got := describeMessage(snapshot{clock: newClock(now)}, &m).Word; got != want {
-			t.Errorf("with a resubmission that is %q: %q, want %q", again, got, want)
+			t.Errorf("resubmission state %q: got %q, want %q", again, got, want)
 		}
 	}
 }
@@ -61,7 +61,7 @@ func TestReplyGroupMatchesItsReplies(t *testing.T) {
 	} {
 		re, err := api.CompilePattern(causePattern(name))
 		if err != nil || !re.MatchString(reply) || re.MatchString("452 4.2.2 <bob@example.test> Locked") {
-			t.Errorf("%q gives the pattern %v, %v", name, re, err)
+			t.Errorf("%q: got pattern %v, %v", name, re, err)
 		}
 	}
 }

@@ -51,7 +51,7 @@ func TestSocketIsOnlyForItsGroup(t *testing.T) {
 	}
 	defer l.Close()
 	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o660 {
-		t.Errorf("the socket is %v: %v", info, err)
+		t.Errorf("got socket %v, error %v", info, err)
 	}
 }
 
@@ -87,7 +87,7 @@ func TestRequestsCannotBeForgedBehindAProxy(t *testing.T) {
 		t.Errorf("the same request from our own page: %d %s", code, text)
 	}
 	if orders := c.member.takeChanges(); len(orders) != 1 {
-		t.Errorf("the member got the orders %q, want one", orders)
+		t.Errorf("member received changes %q, want one", orders)
 	}
 }
 
@@ -121,7 +121,7 @@ func TestOtherSitesCanOnlyLinkToTheConsole(t *testing.T) {
 func TestDropdownIncludesValueFromURL(t *testing.T) {
 	c, _ := startBehindProxy(t)
 	if _, page := c.get(c.base + "/requests/new?start=3d"); !strings.Contains(page, `<option value="3d" selected>`) {
-		t.Errorf("the list lacks the value:\n%s", page)
+		t.Errorf("drop-down list is missing the value:\n%s", page)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestHelpdeskSeesOnlyWhatItCanDo(t *testing.T) {
 	} {
 		_, page := c.get(c.base + path)
 		if !strings.Contains(page, offered) {
-			t.Errorf("%s lacks %q:\n%s", path, offered, page)
+			t.Errorf("%s is missing %q:\n%s", path, offered, page)
 		}
 		for _, text := range forbidden {
 			if strings.Contains(page, text) {

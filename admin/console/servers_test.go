@@ -52,7 +52,7 @@ func TestOverviewOmitsServersForStandaloneCluster(t *testing.T) {
 	c := startConsole(t)
 	_, page := c.get(c.base + "/")
 	if strings.Contains(page, "halves") || !strings.Contains(page, `id="servers" data-live></div>`) {
-		t.Errorf("the page has parts of a site:\n%s", page)
+		t.Errorf("page shows server panels for a cluster without a site:\n%s", page)
 	}
 }
 

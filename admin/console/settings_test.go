@@ -29,7 +29,7 @@ func TestSettingsShowTheLastChange(t *testing.T) {
 		{Time: now - 3000, Name: holdTimeParameter, From: "2d", By: "anna"},
 	}})
 	if _, page := c.get(c.base + "/settings"); !strings.Contains(page, "by bob</span><small>was 5d; small disks") {
-		t.Errorf("the page lacks the last change:\n%s", page)
+		t.Errorf("page is missing the last change:\n%s", page)
 	}
 }
 
@@ -37,7 +37,7 @@ func TestParameterWithoutATopicIsShown(t *testing.T) {
 	c := startConsole(t)
 	c.member.set("GET /v1/parameters", api.List[api.Parameter]{Items: []api.Parameter{{Name: "unheard-of"}}})
 	if _, page := c.get(c.base + "/settings"); !strings.Contains(page, "unheard-of") {
-		t.Errorf("the page lacks the parameter:\n%s", page)
+		t.Errorf("page is missing the parameter:\n%s", page)
 	}
 }
 
@@ -54,21 +54,21 @@ func TestTopicsNameOnlyParametersThatExist(t *testing.T) {
 func TestPreviewEstimatesTheSizeOfTheSafetyNet(t *testing.T) {
 	c := startWithHoldTime(t, "3d", false) // the member has delivered 3 MiB in the last day
 	if _, page := c.get(c.base + "/settings/" + holdTimeParameter + "?value=3d"); !strings.Contains(page, "will hold about 9.0 MiB") {
-		t.Errorf("the dialog lacks the estimate:\n%s", page)
+		t.Errorf("dialog is missing the estimate:\n%s", page)
 	}
 }
 
 func TestDataLossIsConfirmedWithBoundaryName(t *testing.T) {
 	c := startWithHoldTime(t, "3s", true)
-	path := "/settings/" + holdTimeParameter + "?consent=example" // a link must not give consent
+	path := "/settings/" + holdTimeParameter + "?consent=example" // a link must not be able to confirm the change
 	form := url.Values{"token": {c.token()}, "value": {"3s"}, "reason": {"full"}}
 	if code, text := c.post(path, form, nil); code != http.StatusConflict {
-		t.Errorf("without consent: %d %s", code, text)
+		t.Errorf("without confirmation: %d %s", code, text)
 	}
 	form.Set("consent", "example")
 	c.post(path, form, nil)
 	want := []string{`/v1/parameters {"reason":"full","by":"anna","set":{"safety-net-hold-time":"3s"},"consent":"example"}`}
 	if got := c.member.takeChanges(); !slices.Equal(got, want) {
-		t.Errorf("orders: %q, want %q", got, want)
+		t.Errorf("got changes %q, want %q", got, want)
 	}
 }

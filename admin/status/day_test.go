@@ -26,7 +26,7 @@ func TestAnswerUnitDependsOnTraffic(t *testing.T) {
 	} {
 		b.Reported = map[mail.MemberID]api.MemberReport{1: {AcceptRate: rate}, 2: {}, 3: {}}
 		if got := currentStatus(t, b).Answers.Accepted.Text; got != want {
-			t.Errorf("at %v a second: %q, want %q", rate, got, want)
+			t.Errorf("at %v per second: got %q, want %q", rate, got, want)
 		}
 	}
 	if got, want := currentStatus(t, b).Answers.Delivered.Text, "1 delivery in 24 hours. The queue is empty."; got != want {

@@ -71,10 +71,10 @@ func TestStatusNamesTheMemberWhoseStateDiffers(t *testing.T) {
 
 			st := currentStatus(t, b)
 			if !slices.Equal(st.Reasons, c.reasons) {
-				t.Errorf("the reasons are %q, want %q", st.Reasons, c.reasons)
+				t.Errorf("got reasons %q, want %q", st.Reasons, c.reasons)
 			}
 			if got := listCommands(st); !slices.Equal(got, c.commands) {
-				t.Errorf("the commands are %q, want %q", got, c.commands)
+				t.Errorf("got commands %q, want %q", got, c.commands)
 			}
 		})
 	}

@@ -154,7 +154,7 @@ func TestUnresponsiveMemberIsReported(t *testing.T) {
 		t.Errorf("reasons: %q", st.Reasons)
 	}
 	if st.Boundary.VotersUp != 2 || st.Boundary.Tolerance != 0 {
-		t.Errorf("%d voters are up, %d may fail", st.Boundary.VotersUp, st.Boundary.Tolerance)
+		t.Errorf("got %d voters up and tolerance %d", st.Boundary.VotersUp, st.Boundary.Tolerance)
 	}
 }
 
@@ -217,7 +217,7 @@ func TestDatabaseEvaluation(t *testing.T) {
 		name   string
 		do     func()
 		health string
-		reason string // part of one
+		reason string // substring of one of the reasons
 	}{
 		{"nothing is known", func() {}, "healthy", ""},
 		{"a copy is dead", func() { b.SetHealth("DB1", "b", false) }, "degraded", "copy b has been dead for 0s: connection refused"},
@@ -273,11 +273,11 @@ func TestProblemKeysAreStable(t *testing.T) {
 	}
 	first, second := observe(1), observe(2)
 	if len(first.Problems) < 8 || len(first.Problems) != len(first.Reasons) {
-		t.Errorf("the problems are %q, want one for each of at least 8 reasons %q", first.Problems, first.Reasons)
+		t.Errorf("got problems %q, want one for each of at least 8 reasons %q", first.Problems, first.Reasons)
 	}
 	before, after := slices.Sorted(maps.Keys(first.Problems)), slices.Sorted(maps.Keys(second.Problems))
 	if !slices.Equal(before, after) {
-		t.Errorf("the keys were %q, and a minute later are %q", before, after)
+		t.Errorf("keys changed from %q to %q after a minute", before, after)
 	}
 }
 

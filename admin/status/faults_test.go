@@ -89,7 +89,7 @@ func TestHeadlineAndFirstFix(t *testing.T) {
 				t.Errorf("headline\n%+v, want\n%+v", st.Headline, want)
 			}
 			if len(st.Actions) == 0 || len(st.Actions) > maxActions || st.Actions[0].Command != c.command || st.Actions[0].Host != c.on {
-				t.Errorf("remedies %+v, want %q on %q first", st.Actions, c.command, c.on)
+				t.Errorf("got fixes %+v, want %q on %q first", st.Actions, c.command, c.on)
 			}
 			if st.Health == "healthy" || len(st.Reasons) == 0 {
 				t.Errorf("%s: %q", st.Health, st.Reasons)
@@ -107,7 +107,7 @@ func TestDangerousFixIsLast(t *testing.T) {
 	st := currentStatus(t, b)
 	for i, a := range st.Actions {
 		if (a.Command == "mailraft boundary recover --help") != (i == len(st.Actions)-1) {
-			t.Errorf("remedy %d of %d: %+v", i, len(st.Actions), a)
+			t.Errorf("fix %d of %d: %+v", i, len(st.Actions), a)
 		}
 	}
 }
@@ -192,11 +192,11 @@ func TestStaleStateIsNotReportedAsCurrent(t *testing.T) {
 	_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 	for _, series := range []string{"mailraft_messages{", "mailraft_copy_healthy{", "mailraft_databases{", "mailraft_safetynet_deliveries{", "mailraft_resubmit_requests{"} {
 		if hasSeries(metrics, series) {
-			t.Errorf("the metrics have %s", series)
+			t.Errorf("metrics unexpectedly include %s", series)
 		}
 	}
 	if !hasSeries(metrics, "mailraft_state_age_seconds 60") {
-		t.Errorf("no age of the state in %s", metrics)
+		t.Errorf("metrics are missing the state's age: %s", metrics)
 	}
 }
 
@@ -217,7 +217,7 @@ func TestAnswerReportsWhenItLastChanged(t *testing.T) {
 	changed := b.Now
 	for range 2 {
 		if at := since(); at != changed {
-			t.Errorf("mail is refused since %s, want %s", at, changed)
+			t.Errorf("got rejection start time %s, want %s", at, changed)
 		}
 		b.Pass(time.Minute)
 	}
@@ -243,6 +243,6 @@ func TestFailedContentScrubIsReported(t *testing.T) {
 		t.Errorf("protected: %+v", got)
 	}
 	if text := strings.Join(status.Reasons, "\n"); !strings.Contains(text, b.Member.Scrub.Error) {
-		t.Errorf("the error is missing in %s", text)
+		t.Errorf("the error is missing from %s", text)
 	}
 }

@@ -29,7 +29,7 @@ func TestMetricsReflectSiteStatus(t *testing.T) {
 		`mailraft_server_differences{database="DB1"} 2`,
 	} {
 		if !hasSeries(metrics, want+"\n") {
-			t.Errorf("no %s", want)
+			t.Errorf("missing %s", want)
 		}
 	}
 	for _, unwanted := range []string{"carl", "a detail", "postfix-backlog"} {
@@ -63,7 +63,7 @@ func TestMetricCountsMailboxesWithQuarantinedMail(t *testing.T) {
 
 		_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 		if want := `mailraft_database_mailboxes_with_quarantined_mail{database="DB1"} ` + count; !hasSeries(metrics, want) {
-			t.Errorf("no %s", want)
+			t.Errorf("missing %s", want)
 		}
 	}
 }
@@ -76,7 +76,7 @@ func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
 		status := currentStatus(t, b)
 		isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "outdated folder subscriptions")
 		if isWarned != (count > 0) {
-			t.Errorf("with %d affected mailboxes, the problems are %q", count, status.Reasons)
+			t.Errorf("with %d affected mailboxes, got problems %q", count, status.Reasons)
 		}
 		if _, metrics := fetch(newReporter(b).HealthHandler(), "/metrics"); !hasSeries(metrics, `mailraft_answer{question="failover"} 1`) {
 			t.Errorf("with %d affected mailboxes, a failover isn't expected to work", count)
@@ -94,7 +94,7 @@ func TestWipedMailboxesAreCritical(t *testing.T) {
 		status := currentStatus(t, b)
 		isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "mail is gone from both servers; mailboxes affected: 2")
 		if isWarned != (count > 0) || (status.Health == "critical") != isWarned {
-			t.Errorf("with %d wiped mailboxes, the health is %s and the problems are %q", count, status.Health, status.Reasons)
+			t.Errorf("with %d wiped mailboxes, got health %s and problems %q", count, status.Health, status.Reasons)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestMonitorSeesServerProblemsWithoutDetails(t *testing.T) {
 		b := admintest.NewSite(t)
 		tt.fault(b)
 		if got := ForMonitor(currentStatus(t, b)).Reasons; !slices.Equal(got, tt.want) {
-			t.Errorf("the reasons are %q, want %q", got, tt.want)
+			t.Errorf("got reasons %q, want %q", got, tt.want)
 		}
 	}
 }

@@ -87,6 +87,6 @@ func TestStoppedMailHasTheEarliestKnownTime(t *testing.T) {
 	j.setStoppedDeliveryAnswers()
 
 	if got := j.problems[0].delivery.Since; got != 5 {
-		t.Errorf("mail has stopped at %d, want 5", got)
+		t.Errorf("got delivery stop time %d, want 5", got)
 	}
 }

@@ -61,7 +61,7 @@ func TestCopyIsDrainedWhileUsersLeaveIt(t *testing.T) {
 			gotA, _ := fetch(newReporter(b).ActiveHandler(), "/active/DB1/a")
 			gotB, _ := fetch(newReporter(b).ActiveHandler(), "/active/DB1/b")
 			if gotA != wantA || gotB != wantB {
-				t.Errorf("%s: the codes are %d and %d, want %d and %d", when, gotA, gotB, wantA, wantB)
+				t.Errorf("%s: got status codes %d and %d, want %d and %d", when, gotA, gotB, wantA, wantB)
 			}
 		}
 
@@ -88,7 +88,7 @@ func TestRevertedServerGetsNoLogins(t *testing.T) {
 	expect := func(when string, want int) {
 		t.Helper()
 		if got, _ := fetch(r.ActiveHandler(), "/active/DB1/a"); got != want {
-			t.Errorf("%s: the code is %d, want %d", when, got, want)
+			t.Errorf("%s: got status %d, want %d", when, got, want)
 		}
 	}
 
@@ -124,7 +124,7 @@ func TestNewLoadBalancerLearnsTheLastActiveCopyWithoutAQuorum(t *testing.T) {
 	expect := func(when, path string, want int) {
 		t.Helper()
 		if got, _ := fetch(r.ActiveHandler(), path); got != want {
-			t.Errorf("%s: %s has the code %d, want %d", when, path, got, want)
+			t.Errorf("%s: %s returned status %d, want %d", when, path, got, want)
 		}
 	}
 

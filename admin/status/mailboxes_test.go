@@ -40,7 +40,7 @@ func TestMailDeferredForHoursIsReported(t *testing.T) {
 			shown := fmt.Sprint(st.Reasons, st.Warnings)
 			for _, text := range []string{"ben@example.test", "cy@example.test", "the cause"} {
 				if st.Health != row.health || strings.Contains(shown, text) != row.isNamed {
-					t.Errorf("%s: the boundary is %s: %s", text, st.Health, shown)
+					t.Errorf("%s: got health %s: %s", text, st.Health, shown)
 				}
 				if strings.Contains(fmt.Sprint(ForMonitor(st)), text) {
 					t.Errorf("a monitor sees %q", text)

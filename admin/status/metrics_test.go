@@ -51,7 +51,7 @@ func TestMetrics(t *testing.T) {
 		`go_goroutines`,
 	} {
 		if !strings.Contains(body, "\n"+want) {
-			t.Errorf("no %s", want)
+			t.Errorf("missing %s", want)
 		}
 	}
 	if t.Failed() {

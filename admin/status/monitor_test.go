@@ -54,7 +54,7 @@ func TestMonitorGetsNumbersAndOnlyAllowlistedStrings(t *testing.T) {
 	slices.Sort(seen)
 	seen = slices.Compact(seen)
 	if want := slices.Sorted(slices.Values(monitorAllowlist)); !slices.Equal(seen, want) {
-		t.Errorf("a monitor sees the texts\n%q, want\n%q", seen, want)
+		t.Errorf("a monitor sees the text fields\n%q, want\n%q", seen, want)
 	}
 	if st.Queue.Messages != 7 {
 		t.Errorf("%d messages, want 7", st.Queue.Messages)

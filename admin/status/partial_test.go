@@ -104,7 +104,7 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	st := currentStatus(t, b)
 	if strings.Contains(st.Headline.Text, "cannot reach m1") {
-		t.Errorf("m1 cannot reach itself: %s", st.Headline.Text)
+		t.Errorf("headline claims that m1 cannot reach itself: %s", st.Headline.Text)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestRestartIsNotSuggestedForReachableMember(t *testing.T) {
 		st := currentStatus(t, b)
 		advice := strings.Join(listCommands(st), "; ")
 		if advice == "" || strings.Contains(advice, "restart") || strings.Contains(advice, "--replace") {
-			t.Errorf("%s The advice is: %s", st.Headline.Text, advice)
+			t.Errorf("got headline %s and advice %s", st.Headline.Text, advice)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func TestImpossibleElectionIsNotPromised(t *testing.T) {
 	b.Member.Leader, b.Unreachable = admintest.M1, nil
 	b.Reported = byMember{admintest.M2: {RolledBack: true}}
 	if n := currentStatus(t, b).Boundary.Tolerance; n != 0 {
-		t.Errorf("%d members may fail while m2 does not vote", n)
+		t.Errorf("got tolerance %d while m2 can't vote, want 0", n)
 	}
 }
 
@@ -187,7 +187,7 @@ func TestFullWitnessIsKeptUntilAMemberHasCaughtUp(t *testing.T) {
 	returned.LeaseLeft, witness.Refusal = 0, &api.Check{Name: api.CheckDisk}
 	b.Reported = byMember{admintest.M2: returned, admintest.M3: witness}
 	if advice := strings.Join(listCommands(currentStatus(t, b)), "; "); strings.Contains(advice, "--replace w1") {
-		t.Errorf("the advice is: %s", advice)
+		t.Errorf("got advice: %s", advice)
 	}
 }
 
@@ -204,10 +204,10 @@ func TestFullWitnessAdviceLeavesSafetyNetAlone(t *testing.T) {
 		st := currentStatus(t, b)
 		advice := strings.Join(listCommands(st), "; ")
 		if !strings.Contains(advice, name) || strings.Contains(advice, "safety") || isDown && strings.Contains(advice, "--replace w1") {
-			t.Errorf("m2 is down: %v; the advice is: %s", isDown, advice)
+			t.Errorf("m2 down: %v; got advice: %s", isDown, advice)
 		}
 		if isDown != (api.HealthCode(st.Health) == api.Critical) {
-			t.Errorf("m2 is down: %v; the health is %s", isDown, st.Health)
+			t.Errorf("m2 down: %v; got health %s", isDown, st.Health)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func TestAdviceAroundARecovery(t *testing.T) {
 		name         string
 		build        func(*testing.T) *admintest.Boundary
 		events       []siteFault
-		reason       string // part of a problem, or "" if there must be none
+		reason       string // substring of a problem, or "" if there must be none
 		advice, none string // commands that must and must not be suggested
 	}{
 		{
@@ -84,13 +84,13 @@ func TestAdviceAroundARecovery(t *testing.T) {
 
 			st := currentStatus(t, b)
 			if reasons := strings.Join(st.Reasons, "\n"); !strings.Contains(reasons, tt.reason) || tt.reason == "" && reasons != "" {
-				t.Errorf("the problems are %q, want %q", st.Reasons, tt.reason)
+				t.Errorf("got problems %q, want %q", st.Reasons, tt.reason)
 			}
 			suggests := func(command string) bool {
 				return slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Command == command })
 			}
 			if tt.advice != "" && !suggests(tt.advice) || suggests(tt.none) {
-				t.Errorf("the advice is %+v, want %q and not %q", st.Actions, tt.advice, tt.none)
+				t.Errorf("got advice %+v, want %q and not %q", st.Actions, tt.advice, tt.none)
 			}
 		})
 	}

@@ -23,7 +23,7 @@ func TestScansUseLittleCPUTime(t *testing.T) {
 	for _, c := range []struct {
 		takes time.Duration
 		reuse cachePolicy
-		scans int // in an hour with a request every second
+		scans int // expected in an hour, at one request per second
 	}{
 		{time.Millisecond, monitorCachePolicy, 360},
 		{time.Second, monitorCachePolicy, 60},
@@ -42,7 +42,7 @@ func TestScansUseLittleCPUTime(t *testing.T) {
 				})
 			}
 			if scans != c.scans {
-				t.Errorf("a scan takes %s: %d scans, want %d", c.takes, scans, c.scans)
+				t.Errorf("with scans taking %s: got %d scans, want %d", c.takes, scans, c.scans)
 			}
 		})
 	}
@@ -59,12 +59,12 @@ func TestScanIsReusedOnlyForLongQueue(t *testing.T) {
 		if long {
 			before.total.Messages = longQueueThreshold
 		}
-		before.took = time.Hour // as if the scan had taken so long
+		before.took = time.Hour // pretend that the scan was slow
 		v = b.View()
 		after := s.currentQueue(v)
 		v.Close()
 		if reused := after == before; reused != long {
-			t.Errorf("long queue %t: the last scan is reused: %t", long, reused)
+			t.Errorf("long queue %t: reused the last scan: %t", long, reused)
 		}
 	}
 }

@@ -52,11 +52,11 @@ func expectShortfall(t *testing.T, b *admintest.Boundary, texts ...string) {
 	t.Helper()
 	st := currentStatus(t, b)
 	if st.Health == api.HealthName(api.Healthy) || st.Requests.Incomplete != 1 {
-		t.Errorf("the boundary is %s, with %d incomplete requests", st.Health, st.Requests.Incomplete)
+		t.Errorf("got health %s and %d incomplete requests", st.Health, st.Requests.Incomplete)
 	}
 	for _, text := range texts {
 		if shown := fmt.Sprint(st.Reasons, st.Actions); !strings.Contains(shown, text) {
-			t.Errorf("the status lacks %q: %s", text, shown)
+			t.Errorf("status is missing %q: %s", text, shown)
 		}
 	}
 	if strings.Contains(fmt.Sprint(ForMonitor(st)), "ben@") {
@@ -112,7 +112,7 @@ func TestRejectionOfReplicatedMailRaisesNoAlarm(t *testing.T) {
 	b := deliverToBen(t, true)
 	activateB(b, mail.Failed)
 	if n := currentStatus(t, b).Requests.States[tables.RequestFailures.String()]; n != 1 {
-		t.Fatalf("%d requests have ended with failures", n)
+		t.Fatalf("got %d requests that completed with failures", n)
 	}
 	expectNoShortfall(t, b)
 }

@@ -70,7 +70,7 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 		name               string
 		faults             []siteFault
 		health             string
-		reason             string // its beginning
+		reason             string // expected prefix
 		remedy             string // the host and the command
 		readable, failover string
 	}{
@@ -188,13 +188,13 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 
 			st := currentStatus(t, b)
 			if len(st.Reasons) != 1 || !strings.HasPrefix(st.Reasons[0], tt.reason) {
-				t.Fatalf("the problems are %q, want only %q", st.Reasons, tt.reason)
+				t.Fatalf("got problems %q, want only %q", st.Reasons, tt.reason)
 			}
 			if st.Health != tt.health {
-				t.Errorf("the health is %s, want %s", st.Health, tt.health)
+				t.Errorf("got health %s, want %s", st.Health, tt.health)
 			}
 			if got := st.Actions[0].Host + " " + st.Actions[0].Command; !strings.HasPrefix(got, tt.remedy) {
-				t.Errorf("the remedy is %q, want %q", got, tt.remedy)
+				t.Errorf("got fix %q, want %q", got, tt.remedy)
 			}
 			if got := st.Answers.Readable.Short; got != tt.readable {
 				t.Errorf("readable: %q, want %q", got, tt.readable)
@@ -212,12 +212,12 @@ func TestEachFindingMakesSiteUnhealthy(t *testing.T) {
 			b := admintest.NewSite(t)
 			reportFindings(copy, kind)(b)
 			if st := currentStatus(t, b); len(st.Reasons) != 1 || len(st.Actions) == 0 {
-				t.Errorf("%s on %s: the problems %q have the remedies %v", kind, copy, st.Reasons, st.Actions)
+				t.Errorf("%s on %s: got problems %q and fixes %v, want one problem with a fix", kind, copy, st.Reasons, st.Actions)
 			}
 
 			reportFindings(copy)(b)
 			if st := currentStatus(t, b); st.Health != "healthy" {
-				t.Errorf("%s on %s has left %q", kind, copy, st.Reasons)
+				t.Errorf("%s on %s: still unhealthy after it cleared: %q", kind, copy, st.Reasons)
 			}
 		}
 	}
@@ -230,7 +230,7 @@ func TestSiteWithoutPostfixAndHAProxyIsCritical(t *testing.T) {
 
 	st := currentStatus(t, b)
 	if st.Health != "critical" {
-		t.Errorf("the health is %s", st.Health)
+		t.Errorf("got health %s", st.Health)
 	}
 	if got := st.Answers.Accepted.Short; got != "No" {
 		t.Errorf("accepted: %q", got)
@@ -245,7 +245,7 @@ func TestComponentWithSuppressedFindingIsUnknown(t *testing.T) {
 	stopDovecot("a")(b)
 	reportFindings("b", api.FindingProxyDown)(b)
 	if got := currentStatus(t, b).Servers[1].Proxy; got != unknownCondition {
-		t.Errorf("HAProxy is %v", got)
+		t.Errorf("got HAProxy condition %v", got)
 	}
 }
 
@@ -254,7 +254,7 @@ func TestNewerComparisonClearsDifference(t *testing.T) {
 	reportDifferences("a", 1, "Postfix mynetworks")(b)
 	reportDifferences("b", 0)(b)
 	if st := currentStatus(t, b); st.Health != "healthy" {
-		t.Errorf("the problems are %q", st.Reasons)
+		t.Errorf("got problems %q", st.Reasons)
 	}
 }
 
@@ -265,12 +265,12 @@ func TestServerThatHasNeverReportedIsAProblem(t *testing.T) {
 
 	isConnect := func(a api.Action) bool { return a.Host == "127.0.0.3" && a.Command == connectHost }
 	if st := currentStatus(t, b); len(st.Reasons) == 0 || slices.ContainsFunc(st.Actions, isConnect) {
-		t.Errorf("just after the installation, the problems %q have the remedies %v", st.Reasons, st.Actions)
+		t.Errorf("just after installation, got problems %q and fixes %v", st.Reasons, st.Actions)
 	}
 
 	b.Pass(failover.MaxServerSilence + time.Second)
 	if st := currentStatus(t, b); !slices.ContainsFunc(st.Actions, isConnect) {
-		t.Errorf("later, the remedies are %v", st.Actions)
+		t.Errorf("later, got fixes %v", st.Actions)
 	}
 }
 
@@ -280,7 +280,7 @@ func TestSiteWithOneServerIsNotHealthy(t *testing.T) {
 
 	want := []string{"a failover would not work: DB1 has no second server."}
 	if st := currentStatus(t, b); !slices.Equal(st.Reasons, want) {
-		t.Errorf("the problems are %q, want %q", st.Reasons, want)
+		t.Errorf("got problems %q, want %q", st.Reasons, want)
 	}
 }
 
@@ -291,14 +291,14 @@ func TestHeadlineShowsActiveServerAfterFailover(t *testing.T) {
 
 	want := "Users are on m2 after a failover. m1: Dovecot is not responding."
 	if got := currentStatus(t, b).Headline.Text; got != want {
-		t.Errorf("the headline is %q, want %q", got, want)
+		t.Errorf("got headline %q, want %q", got, want)
 	}
 }
 
 func TestBoundaryWithoutReportingServersHasThreeAnswers(t *testing.T) {
 	st := currentStatus(t, admintest.New(t))
 	if n := len(st.Answers.List()); n != 3 {
-		t.Errorf("%d answers", n)
+		t.Errorf("got %d answers", n)
 	}
 }
 
@@ -310,7 +310,7 @@ func TestSurvivorOfASiteIsToldToReplaceTheWholeServer(t *testing.T) {
 
 	actions := currentStatus(t, b).Actions
 	if got := actions[len(actions)-1]; got.Host != "mx1.test" || got.Command != "mailraft host replace NEW-ADDRESS" {
-		t.Errorf("the last remedy is %+v", got)
+		t.Errorf("got last fix %+v", got)
 	}
 }
 

@@ -39,7 +39,7 @@ func TestCopyThatSeemsToStoreNothing(t *testing.T) {
 		}
 		for _, command := range tt.commands {
 			if !strings.Contains(fmt.Sprint(st.Actions), command) {
-				t.Errorf("%s: %q is not advised: %v", tt.name, command, st.Actions)
+				t.Errorf("%s: %q was not suggested: %v", tt.name, command, st.Actions)
 			}
 		}
 	}

@@ -63,7 +63,7 @@ func TestStatusDescribesTopology(t *testing.T) {
 		health    string
 		tolerance int
 		headline  string
-		has       []string // further parts of the summary
+		has       []string // other substrings expected in the summary
 		lacks     string
 	}{{
 		name: "a pair and a witness", shape: pair, health: "healthy", tolerance: 1,
@@ -304,21 +304,21 @@ func TestStatusDescribesTopology(t *testing.T) {
 			st.WriteSummary(&summary)
 			t.Log(summary.String())
 			if st.Health != tt.health {
-				t.Errorf("the health is %s, want %s", st.Health, tt.health)
+				t.Errorf("got health %s, want %s", st.Health, tt.health)
 			}
 			if st.Boundary.Tolerance != tt.tolerance {
-				t.Errorf("%d members may fail, want %d", st.Boundary.Tolerance, tt.tolerance)
+				t.Errorf("got tolerance %d, want %d", st.Boundary.Tolerance, tt.tolerance)
 			}
 			if tt.headline != "" && st.Headline.Text != tt.headline {
 				t.Errorf("want the headline %q", tt.headline)
 			}
 			for _, text := range tt.has {
 				if !strings.Contains(summary.String(), text) {
-					t.Errorf("the status lacks %q", text)
+					t.Errorf("status is missing %q", text)
 				}
 			}
 			if tt.lacks != "" && strings.Contains(summary.String(), tt.lacks) {
-				t.Errorf("the status has %q", tt.lacks)
+				t.Errorf("status unexpectedly contains %q", tt.lacks)
 			}
 		})
 	}
@@ -327,6 +327,6 @@ func TestStatusDescribesTopology(t *testing.T) {
 func TestWitnessIsOmittedFromInflow(t *testing.T) {
 	in := currentStatus(t, admintest.NewTopology(t, pair...)).Flow.In
 	if slices.ContainsFunc(in, func(f api.Inflow) bool { return f.Member == "w1" }) {
-		t.Errorf("the flow has the witness: %+v", in)
+		t.Errorf("flow includes the witness: %+v", in)
 	}
 }

@@ -62,7 +62,7 @@ func TestSelectionIgnoresAddressQuoting(t *testing.T) {
 func TestFilterLimitsWildcards(t *testing.T) {
 	for _, q := range []url.Values{{"words": {strings.Repeat("*a@x.test ", 9)}}, {"sender": {strings.Repeat("*a", 9)}}} {
 		if _, err := api.ParseFilter(q); err == nil {
-			t.Errorf("%v is accepted", q)
+			t.Errorf("%v was accepted, want an error", q)
 		}
 	}
 }
