@@ -61,7 +61,7 @@ func checkFlagValues(t *testing.T, command string, flag cli.Flag) {
 		t.Helper()
 		_, _, err := reorderArguments(app, slices.Concat([]string{app.Name}, strings.Fields(command), args))
 		if isRefused := exitCode(err) == exitUsage; isRefused != wantsRefusal {
-			t.Errorf("%q: got %v, want a refusal: %t", args, err, wantsRefusal)
+			t.Errorf("%q: got %v, want rejection: %t", args, err, wantsRefusal)
 		}
 	}
 
@@ -99,7 +99,7 @@ func checkArguments(t *testing.T, name string, c *cli.Command) {
 		}
 
 		ctx, cancel := context.WithCancel(t.Context())
-		cancel() // a command that accepts the arguments must do nothing
+		cancel() // so that a command does nothing even if it accepts the arguments
 		var out strings.Builder
 		run(ctx, append(args, arguments...), strings.NewReader(""), &out, &out)
 		if !strings.Contains(out.String(), want) && !strings.Contains(out.String(), "requires Linux") {
@@ -107,7 +107,7 @@ func checkArguments(t *testing.T, name string, c *cli.Command) {
 		}
 	}
 
-	// An empty value restores the default of a parameter, and the arguments of a program are its own business.
+	// "config set" accepts an empty value, which restores a parameter's default.
 	takesValues := name == "config set"
 	if count := len(strings.Fields(c.ArgsUsage)); count > 0 && !takesValues {
 		expectRefusal("arguments must not be empty", append(slices.Repeat([]string{"x"}, count-1), "")...)

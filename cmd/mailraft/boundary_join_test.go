@@ -60,13 +60,13 @@ func TestWitnessNeedsNoSMTPPortOrFQDN(t *testing.T) {
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	s.ctx = ended // so that no name server is asked
+	s.ctx = ended // prevents DNS lookups
 	for _, token.Witness = range []bool{false, true} {
 		if err := s.checkPorts(); (err == nil) != token.Witness {
-			t.Errorf("witness: %t; the check of the ports returned %v", token.Witness, err)
+			t.Errorf("witness: %t; port check returned %v", token.Witness, err)
 		}
 		if _, err := s.detectFQDN("no-such-host"); (err == nil) != token.Witness {
-			t.Errorf("witness: %t; the search for a full name returned %v", token.Witness, err)
+			t.Errorf("witness: %t; FQDN detection returned %v", token.Witness, err)
 		}
 	}
 }

@@ -152,7 +152,7 @@ func TestUnattendedSetup(t *testing.T) {
 	}
 	expect(exitFailed, "cannot change cluster.listen", "", "join", otherAddr, "--address", "127.0.0.1:3")
 	if after, _ := os.ReadFile(config); string(after) != string(before) {
-		t.Errorf("a refused command has changed the configuration to:\n%s", after)
+		t.Errorf("a rejected command changed the configuration to:\n%s", after)
 	}
 	expect(0, "restart it", "", "init", "--hostname", "renamed.example.test")
 

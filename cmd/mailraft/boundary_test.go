@@ -294,7 +294,7 @@ func (b *testBoundary) Ready() []api.Check {
 // NewCA returns a fake CA whose certificate is just its pin. See CAExpiry.
 func (b *testBoundary) NewCA() (command.CAChange, error) {
 	return command.CAChange{Op: ops.Rotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key"),
-		Secrets: map[string][]byte{"": []byte("secret")}}, nil // the members of tests have no keys
+		Secrets: map[string][]byte{"": []byte("secret")}}, nil // test members have no keys
 }
 
 func (b *testBoundary) CAExpiry(der []byte) (string, mail.Time) {

@@ -34,13 +34,13 @@ func statusOf(id mail.MemberID, missing ...mail.MemberID) api.Status {
 func TestMembersRestartOneAfterTheOther(t *testing.T) {
 	for _, restart := range []time.Duration{time.Second, 25 * time.Second, 2 * time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
-			var down []mail.MemberID // only used by one goroutine at a time, because time stands still meanwhile
+			var down []mail.MemberID // needs no lock, because the goroutines use it at different virtual times
 			done := make(chan mail.MemberID)
 			for id := mail.MemberID(1); id <= 3; id++ {
 				go func() {
 					err := awaitTurn(t.Context(), func(context.Context) (api.Status, error) { return statusOf(id, down...), nil })
 					if err != nil || len(down) > 0 {
-						t.Errorf("member %d restarts while %v are down: %v", id, down, err)
+						t.Errorf("member %d restarted while %v were down: %v", id, down, err)
 					}
 					down = append(down, id)
 					time.Sleep(restart)
@@ -58,7 +58,7 @@ func TestMembersRestartOneAfterTheOther(t *testing.T) {
 func TestMembersTakeTurnsWhileAnotherIsDrained(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const drained = 3
-		var restarting atomic.Uint64 // id of a member
+		var restarting atomic.Uint64 // member ID, or 0
 		var members sync.WaitGroup
 		for id := mail.MemberID(1); id < drained; id++ {
 			members.Go(func() {
@@ -66,7 +66,7 @@ func TestMembersTakeTurnsWhileAnotherIsDrained(t *testing.T) {
 					return statusOf(id, drained, mail.MemberID(restarting.Load())), nil
 				})
 				if other := restarting.Swap(uint64(id)); err != nil || other != 0 {
-					t.Errorf("member %d ends its wait while member %d restarts: %v", id, other, err)
+					t.Errorf("member %d stopped waiting while member %d was restarting: %v", id, other, err)
 				}
 				time.Sleep(2 * time.Minute)
 				restarting.Store(0)
@@ -81,7 +81,7 @@ func TestIdleMemberRestartsAtTheBeginningOfItsTurn(t *testing.T) {
 	for _, tick := range []time.Duration{20 * time.Second, 21 * time.Second} {
 		for id := mail.MemberID(1); id <= 3; id++ {
 			synctest.Test(t, func(t *testing.T) {
-				first := time.Now() // the turn of member 1 begins
+				first := time.Now() // start of member 1's turn
 				time.Sleep(restartWindow + turnPollInterval)
 				err := awaitTurn(t.Context(), func(context.Context) (api.Status, error) {
 					st := statusOf(id)
@@ -90,7 +90,7 @@ func TestIdleMemberRestartsAtTheBeginningOfItsTurn(t *testing.T) {
 				})
 				late := time.Since(first)%(3*turnLength) - time.Duration(id-1)*turnLength
 				if err != nil || late < 0 || late > restartWindow {
-					t.Errorf("ticks every %s: member %d restarts %s after the beginning of its turn: %v", tick, id, late, err)
+					t.Errorf("ticks every %s: member %d restarted %s into its turn: %v", tick, id, late, err)
 				}
 			})
 		}
@@ -102,7 +102,7 @@ func TestTurnWithMissingMembers(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		status func(after time.Duration) (api.Status, error)
-		most   time.Duration // of the wait
+		most   time.Duration // maximum wait
 		fails  bool
 	}{
 		{"no quorum", func(time.Duration) (api.Status, error) { return noQuorum, nil }, time.Minute, false},
@@ -147,7 +147,7 @@ func TestTurnWithMissingMembers(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				time.Sleep(restartWindow) // until the turn of member 1 has begun too long ago
+				time.Sleep(restartWindow) // miss member 1's restart window
 				began := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), c.most+turnPollInterval)
 				defer cancel()
@@ -163,7 +163,7 @@ func TestTurnWithMissingMembers(t *testing.T) {
 func TestMemberCannotRestartWhileAnotherIsUnavailable(t *testing.T) {
 	st := statusOf(1)
 	if !canSpare(st) {
-		t.Error("a member of three cannot be spared although the others accept mail")
+		t.Error("canSpare = false, although the other two members accept mail")
 	}
 	for name, change := range map[string]func(*api.MemberInfo){
 		"down":          func(m *api.MemberInfo) { m.State = api.MemberDown },
@@ -174,7 +174,7 @@ func TestMemberCannotRestartWhileAnotherIsUnavailable(t *testing.T) {
 		st := statusOf(1)
 		change(&st.Members[0])
 		if canSpare(st) {
-			t.Errorf("another member %s, but this one can be spared", name)
+			t.Errorf("another member %s: canSpare = true, want false", name)
 		}
 	}
 }
@@ -183,8 +183,8 @@ func TestMemberWaitsForItsShardAndCountsTheWitness(t *testing.T) {
 	const witness = 0
 	for _, tt := range []struct {
 		name    string
-		shards  []int         // of the members 1, 2, …; member 1 asks
-		stopped mail.MemberID // or none
+		shards  []int         // for members 1, 2, …; member 1 is the one restarting
+		stopped mail.MemberID // 0 for none
 		want    bool
 	}{
 		{name: "a pair and a witness", shards: []int{1, 1, witness}, want: true},
@@ -201,7 +201,7 @@ func TestMemberWaitsForItsShardAndCountsTheWitness(t *testing.T) {
 			st.Members = append(st.Members, m)
 		}
 		if got := canSpare(st); got != tt.want {
-			t.Errorf("%s: member 1 can be spared: %v, want %v", tt.name, got, tt.want)
+			t.Errorf("%s: canSpare = %v, want %v", tt.name, got, tt.want)
 		}
 	}
 }
@@ -210,7 +210,7 @@ func TestAwaitTurnFailsWithoutAccess(t *testing.T) {
 	for _, denied := range []error{errors.Join(api.ErrUnreachable, fs.ErrPermission), api.Forbiddenf("not enrolled")} {
 		synctest.Test(t, func(t *testing.T) {
 			if awaitTurn(t.Context(), func(context.Context) (api.Status, error) { return api.Status{}, denied }) == nil {
-				t.Errorf("the restart was allowed after: %v", denied)
+				t.Errorf("restart was allowed despite the error %v", denied)
 			}
 		})
 	}

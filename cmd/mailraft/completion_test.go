@@ -18,7 +18,7 @@ func TestCompletionScript(t *testing.T) {
 	}
 	_, function, ok := strings.Cut(string(old), "\n)\n")
 	if !ok {
-		t.Fatalf("%s has no end of the table", path)
+		t.Fatalf("%s is missing the table's end marker", path)
 	}
 	text := "# Bash completion for mailraft. To regenerate the table: go test ./cmd/mailraft -run TestCompletionScript -rewrite\ndeclare -gA _mailraft_words=(\n" +
 		listCompletions("mailraft", listCommands(), nil) + ")\n" + function

@@ -53,7 +53,7 @@ func TestReload(t *testing.T) {
 		select {
 		case <-started:
 		case err := <-ended:
-			t.Fatalf("ended: %v; %v", err, did)
+			t.Fatalf("daemon exited: %v; steps so far: %v", err, did)
 		case <-time.After(10 * time.Second):
 			t.Fatalf("stuck after %v", did)
 		}

@@ -32,7 +32,7 @@ func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
 	screen := strings.Join(lines[:rows], "\n")
 	for _, c := range everydayCommands {
 		if !strings.Contains(screen, c.name) {
-			t.Errorf("the first screen lacks %q:\n%s", c.name, screen)
+			t.Errorf("first screen is missing %q:\n%s", c.name, screen)
 		}
 		if err := checkCommandLine(strings.Fields(c.name)); err != nil {
 			t.Error(err)

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) == "mailraft" {
 		main()
 	}
-	time.Local = time.UTC // the expected output has times
+	time.Local = time.UTC // the expected output includes timestamps
 	m.Run()
 }
 
@@ -133,7 +133,7 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	code := run(context.Background(), append([]string{"mailraft"}, args...), &scriptInput{ts: ts}, out, errs)
 	isForPeople := !slices.Contains(args, "-o")
 	if text := printed.String(); isForPeople && mail.LocalizeTimes(text, time.UTC) != text {
-		ts.Fatalf("the output has a time that did not pass formatTime or localizeTimes:\n%s", text)
+		ts.Fatalf("output contains a time that bypassed formatTime and localizeTimes:\n%s", text)
 	}
 	return code
 }

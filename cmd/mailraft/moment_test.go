@@ -30,7 +30,7 @@ func TestDisplayedTimeRoundTripsThroughAFlag(t *testing.T) {
 	at := mail.At(time.Date(2026, 10, 25, 0, 30, 7, 0, time.UTC))
 	shown := mail.LocalizeTimes(at.String(), time.FixedZone("", -9000))
 	if m, err := api.ParseLocalMoment(shown, time.Now(), api.EdgeStart); err != nil || m.Resolve(0) != at {
-		t.Errorf("%s means %s, want %s: %v", shown, m.Resolve(0), at, err)
+		t.Errorf("%s parsed as %s, want %s: %v", shown, m.Resolve(0), at, err)
 	}
 }
 

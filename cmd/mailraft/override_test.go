@@ -28,7 +28,7 @@ func TestOnlyThreeOverrideFlagsExist(t *testing.T) {
 			meaning, mayInsist := meanings[name]
 			switch {
 			case mayInsist && !meaning.MatchString(usage):
-				t.Errorf("%s --%s has another meaning than %q: %s", command, name, meaning, usage)
+				t.Errorf("%s --%s does not have the standard meaning %q: %s", command, name, meaning, usage)
 			case !mayInsist && insists.MatchString(name+" "+usage):
 				t.Errorf("%s --%s: use forceFlag, nowFlag or confirmFlag instead: %s", command, name, usage)
 			}

@@ -256,11 +256,11 @@ func TestSuggestedCommandsExist(t *testing.T) {
 				flag, isFlag := strings.CutPrefix(words[0], "--")
 				isCommand := slices.ContainsFunc(listCommands(), func(c *cli.Command) bool { return c.Name == words[0] })
 				if !isCommand && !(isFlag && lookupFlag(memberFlags(), flag) != nil) || m[0] == stateHeader {
-					continue // a sentence about mailraft, or the name of its user
+					continue // prose about mailraft, or the mailraft username
 				}
 				found++
 
-				// A text may name a flag without its value, and the pattern ends before a quoted one.
+				// Text may mention a flag without its value, and the pattern stops before a quoted value.
 				last, _ := lookupFlag(findCommand(words).Flags, strings.TrimPrefix(words[len(words)-1], "--")).(cli.DocGenerationFlag)
 				lacksValue := last != nil && last.TakesValue()
 				if lacksValue {

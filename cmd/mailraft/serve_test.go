@@ -9,7 +9,7 @@ import (
 func TestHeapGrowthShrinksAsLiveHeapGrows(t *testing.T) {
 	for liveMB, want := range map[uint64]int{0: 300, 40: 300, 60: 200, 90: 100, 4000: 100} {
 		if got := gcPercent(liveMB << 20); got != want {
-			t.Errorf("%d MB in use: growth %d %%, want %d", liveMB, got, want)
+			t.Errorf("%d MB live: got GC percent %d %%, want %d", liveMB, got, want)
 		}
 	}
 }
