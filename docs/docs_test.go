@@ -154,7 +154,7 @@ func TestPackagedConfiguration(t *testing.T) {
 	}
 	got := []string{c.Name, c.Hostname, c.Cluster.Listen}
 	if want := []string{"m1", "mx1.example.org", "192.0.2.11:8025"}; !slices.Equal(got, want) {
-		t.Errorf("the values are %q, want %q", got, want)
+		t.Errorf("got values %q, want %q", got, want)
 	}
 }
 
@@ -187,8 +187,9 @@ func TestDefaultsAreDocumented(t *testing.T) {
 		if err := documented.Complete(); err != nil {
 			t.Fatalf("%s: %v", c.heading, err)
 		}
-		if got, want := fmt.Sprintf("%+v", c.part(&documented)), fmt.Sprintf("%+v", c.part(&defaults)); got != want { // as text, because an empty list is equal to none
-			t.Errorf("%s: documented are\n%s\nbut the defaults are\n%s", c.heading, got, want)
+		// Compare as text, so that empty and nil lists are equal.
+		if got, want := fmt.Sprintf("%+v", c.part(&documented)), fmt.Sprintf("%+v", c.part(&defaults)); got != want {
+			t.Errorf("%s: documented defaults are\n%s\nbut the actual ones are\n%s", c.heading, got, want)
 		}
 	}
 }

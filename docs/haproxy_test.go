@@ -11,7 +11,7 @@ import (
 // member nor Dovecot. Everything else, including the failover rules, comes
 // straight from the template.
 var haproxyEdits = []struct{ pattern, replacement string }{
-	// Debian's file has its own sections "global" and "defaults", so the timeouts move into ours.
+	// Debian's file has its own "global" and "defaults" sections, so the timeouts move into our sections.
 	{
 		pattern:     `(?s)\A.*?(    timeout client .*?)    #.*?\n(.*?\n)\nlisten users\n    mode tcp\n.*?{{- end}}{{end}}\n`,
 		replacement: "# /etc/haproxy/haproxy.cfg, at the end\nlisten imap\n    mode tcp\n    option tcplog\n    bind :143,:993\n$1$2",

@@ -300,7 +300,7 @@ var unreachableReplies = map[string]string{
 func TestLibraryReplies(t *testing.T) {
 	out, err := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/emersion/go-smtp").Output()
 	if err != nil {
-		t.Fatalf("find the source of the library: %v", err)
+		t.Fatalf("locating the library's source: %v", err)
 	}
 	dir := strings.TrimSpace(string(out))
 	seen := 0
@@ -309,11 +309,12 @@ func TestLibraryReplies(t *testing.T) {
 			seen++
 			code, _ := strconv.Atoi(m[1])
 			if listed := reply.ReplacementFor(code, m[2]) != nil; listed == (unreachableReplies[m[2]] != "") {
-				t.Errorf("reply %d %s of the library: defined in internal/mail/reply: %t, reason why it is never sent: %q", code, m[2], listed, unreachableReplies[m[2]])
+				t.Errorf("library reply %d %s: defined in internal/mail/reply: %t, listed as unreachable: %q",
+					code, m[2], listed, unreachableReplies[m[2]])
 			}
 		}
 	}
 	if seen < 80 {
-		t.Errorf("found only %d replies of the library", seen)
+		t.Errorf("found only %d library replies", seen)
 	}
 }
