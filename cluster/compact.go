@@ -17,11 +17,10 @@ const (
 	minTrailingLogs  = 64          // keeping 0 entries doesn't work (hashicorp/raft #86)
 )
 
-// limitLog periodically compacts the Raft log so that it can't fill the disk.
-// Raft only limits the number of entries, but their size depends on the mail.
-// Config.EntriesToKeep returns how many entries to keep and whether the log
-// takes up too many bytes. If it does, we lower Raft's limit and take a
-// snapshot, which makes Raft delete the older entries.
+// limitLog periodically compacts the Raft log so that it can't fill the disk. Raft
+// only limits the number of entries, but their size depends on the mail. If
+// Config.EntriesToKeep reports that the log takes up too many bytes, we lower
+// Raft's limit and take a snapshot, which makes Raft delete the older entries.
 func (n *Node) limitLog() {
 	for await.Sleep(n.ctx, logCheckInterval) {
 		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {

@@ -12,15 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file implements the leader's side of leases. A lease allows a member to
-// deliver mail for a few seconds (see lease.go). Before reassigning a member's
-// messages, the leader stops granting it leases and waits for the existing ones
-// to expire. That way a message's old and new owners never deliver at the same
-// time.
-//
-// The takeover span (shadow-resubmit-time-span) is how long a member can go
-// without a lease before it's declared down and its messages are reassigned.
-// Lease requests double as heartbeats that report the member's progress.
+// This file implements the leader's side of leases. Before reassigning a member's
+// messages, the leader stops granting it leases and waits for the existing ones to
+// expire. That way a message's old and new owners never deliver at the same time.
 
 // HandleLease handles a lease request from another member. It returns an error
 // if the request is malformed or wasn't sent by the member that it names. A
@@ -53,16 +47,13 @@ func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 		return leaseResponse{Reason: "not the leader"}
 	}
 
-	// Record the heartbeat, even if we go on to deny the lease. It also carries
-	// the member's wall clock time, which is used to adjust the cluster time.
+	// Record the heartbeat, even if we go on to deny the lease.
 	span := n.cfg.TakeoverSpan()
 	index, _ := n.cfg.Machine.Applied()
-	// A member that has the content of all messages up to an index (Complete)
-	// also has that of the undelivered ones (CompleteActive).
+	// Complete covers all messages, so it implies CompleteActive.
 	req.CompleteActive = max(req.CompleteActive, req.Complete)
-	// The ticket counts the times that this member's leases have been blocked.
-	// If BlockLeases is called between now and step 3, it no longer matches,
-	// and the lease is denied.
+	// If BlockLeases is called between now and step 3, the ticket no longer
+	// matches, and the lease is denied.
 	ticket := l.leases.recordHeartbeat(req, index, n.SinceBoot(), span)
 	l.time.addReadingAndAdjust(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 

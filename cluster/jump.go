@@ -15,8 +15,8 @@ import (
 //
 // To tell the two cases apart, each member has a jumpDetector, and includes its
 // reading (the wall clock, and whether it has jumped) in every lease request.
-// The leader's timekeeper (clock.go), which maintains the cluster time, keeps
-// each member's latest reading and decides in mayFollow whether to follow them.
+// The leader's timekeeper keeps each member's latest reading and decides in
+// mayFollow whether to follow them.
 
 // maxJump is the largest forward jump that the cluster time follows immediately.
 const maxJump = 10 * time.Minute

@@ -319,10 +319,9 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 // count as caught up, meaning that it can use a lease or take over as leader.
 const MaxLag = 1000
 
-// A successor must have sent a lease request (a Heartbeat) within
-// maxHeartbeatAge, and responded to a Raft request sent within maxResponseAge.
-// Raft sends several requests per second, so the second condition rules out a
-// member that has only just stopped.
+// A successor must have sent a lease request within maxHeartbeatAge, and responded
+// to a Raft request sent within maxResponseAge. Raft sends several requests per
+// second, so the second condition rules out a member that has only just stopped.
 const (
 	maxHeartbeatAge = 4 * time.Second
 	maxResponseAge  = time.Second

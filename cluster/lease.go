@@ -20,8 +20,7 @@ import (
 // implements the member's side, which renews the lease every few seconds and
 // tells the delivery code whether it's valid. The leader's side is in grant.go.
 //
-// Leases are measured in boot time (the time since the host started), so a
-// wrong wall clock can't extend one.
+// Leases are measured in boot time, so a wrong wall clock can't extend one.
 
 // MaxLease is the maximum duration of a lease. A new leader doesn't know which
 // leases its predecessor granted, so it relies on this bound.

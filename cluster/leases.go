@@ -7,13 +7,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file tracks the leases that the leader has granted. A lease lets a
-// member deliver mail for a few seconds, and the member requests each one by
-// sending a Heartbeat. The leader uses these records to decide two things:
+// This file tracks the leases that the leader has granted. The leader uses
+// these records to decide two things:
 //
 //   - Whether a member has gone without a lease for so long that its messages
-//     should be reassigned. This limit is the takeover span, passed as span. A
-//     lease lasts at most a third of it (see leaseDuration).
+//     should be reassigned. This limit is the takeover span, passed as span.
 //   - Whether the member has definitely stopped delivering, so that reassigning
 //     its messages won't cause duplicates.
 
@@ -26,8 +24,8 @@ func withMargin(lease time.Duration) time.Duration { return lease + lease/10 }
 type Heartbeats map[mail.MemberID]Heartbeat
 
 // termLeases tracks the leases granted during one leader term. It never reads a
-// clock. Callers pass the time since the leader's host started as now, and all
-// recorded times use that scale.
+// clock. Callers pass the leader's boot time as now, and all recorded times use
+// that scale.
 type termLeases struct {
 	began time.Duration // start of the term
 	// maxEarlierLease is how long after began a lease from an earlier leader

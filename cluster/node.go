@@ -168,13 +168,11 @@ const (
 
 // Node is a member's Raft node. Its methods are safe for concurrent use. Unless
 // noted otherwise, a newly elected member doesn't count as the leader until it
-// has "opened" its term by applying an entry of its own, and with it all
-// earlier entries.
+// has opened its term.
 type Node struct {
-	cfg   Config
-	log   hclog.Logger
-	clock Clock
-	// wallClock reads the host's wall clock and detects large forward jumps.
+	cfg       Config
+	log       hclog.Logger
+	clock     Clock
 	wallClock *jumpDetector
 	raft      *raft.Raft
 	raftLog   *asyncLog
@@ -190,9 +188,7 @@ type Node struct {
 	proposals     chan *proposal
 	lead          atomic.Pointer[leadership] // state for our term as leader; nil unless Raft considers us the leader
 	epoch         atomic.Pointer[epoch]      // who the current leader is, as far as we know
-	// confirmations batches concurrent checks that we're still the leader.
 	confirmations confirmations
-	// transferGuard stops the process if a leadership transfer gets stuck.
 	transferGuard transferGuard
 	compactMu     sync.Mutex // held while compacting the log
 	// bannedLeader is a stalled leader that we won't help reelect for a while.
@@ -336,9 +332,9 @@ func (n *Node) Leader() (id mail.MemberID, addr string) {
 	return e.leader, e.addr
 }
 
-// IsLeader reports whether this member is the leader and has opened its term by
-// applying its first entry. It may briefly remain true after another member has
-// been elected. Use Linearize if that matters.
+// IsLeader reports whether this member is the leader and has opened its term.
+// It may briefly remain true after another member has been elected. Use
+// Linearize if that matters.
 func (n *Node) IsLeader() bool { return n.readyLeadership() != nil }
 
 // Stats returns Raft's statistics.
@@ -350,10 +346,9 @@ func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
 
-	// Wait for pending calls by acquiring the semaphore's whole capacity
-	// (allFutures). Do that first, since Raft won't complete them after
-	// shutting down. The timeout must exceed leaderLeaseTimeout, after which a
-	// leader without a quorum steps down and fails them.
+	// Wait for pending calls first, since Raft won't complete them after shutting
+	// down. The timeout must exceed leaderLeaseTimeout, after which a leader
+	// without a quorum steps down and fails them.
 	drainCtx, cancel := context.WithTimeout(ctx, 2*electionTimeout)
 	defer cancel()
 	if err := n.futures.Acquire(drainCtx, allFutures); err != nil {

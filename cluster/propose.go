@@ -15,9 +15,8 @@ import (
 )
 
 // This file lets any member append an entry to the Raft log. Followers forward
-// the entry to the leader, which stamps it with the cluster time (see clock.go)
-// and passes it to Raft. A new leader only accepts proposals once it has opened
-// its term by applying its own first entry, and with it all earlier ones.
+// the entry to the leader, which stamps it with the cluster time and passes it
+// to Raft. A new leader only accepts proposals once it has opened its term.
 //
 // Throughout, errors distinguish an entry that definitely wasn't committed from
 // one whose outcome is unknown (errUnknown).
@@ -112,8 +111,7 @@ func checkEntry(entry []byte) error {
 }
 
 // proposeOnce makes a single attempt to commit entry, locally if this member is
-// the leader. Otherwise it forwards the entry to the leader named in e. An
-// epoch lasts until the leader changes, which cancels e.ctx.
+// the leader. Otherwise it forwards the entry to the leader named in e.
 func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte, error) {
 	if l := n.lead.Load(); l != nil {
 		return n.proposeLocal(ctx, l, entry)
@@ -234,8 +232,7 @@ func (n *Node) submitProposals() {
 	for {
 		select {
 		case p := <-n.proposals:
-			// Take a unit of the n.futures semaphore, so that shutdown waits
-			// for this call into Raft.
+			// Make Shutdown wait for this call into Raft.
 			if !n.tryAcquireFuture() {
 				p.done <- outcome{err: raft.ErrRaftShutdown}
 				continue
@@ -262,8 +259,6 @@ func (n *Node) submitProposals() {
 // unless the entry definitely isn't in the log.
 func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	err := f.Error()
-	// The guard stops the process if a stuck leadership transfer keeps
-	// rejecting proposals.
 	n.transferGuard.stopIfStuck(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
 	switch {
 	case err == nil:

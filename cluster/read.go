@@ -18,10 +18,9 @@ func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 	// Read the commit index before confirming leadership. Otherwise another
 	// leader could commit entries between the two steps.
 	//
-	// Wait for at least the opening entry, which is the first one we proposed
-	// in this term, because that covers everything from earlier terms. It also
-	// keeps us from waiting for the no-op entry that Raft appends just before
-	// it, which never reaches the state machine.
+	// Wait for at least the opening entry, because that covers everything from
+	// earlier terms. It also keeps us from waiting for the no-op entry that Raft
+	// appends just before it, which never reaches the state machine.
 	index := max(n.raft.CommitIndex(), l.openingIndex)
 	if err := n.confirmLeadership(ctx, l); err != nil {
 		return 0, fmt.Errorf("read: %w", err)

@@ -58,9 +58,8 @@ type leaderBan struct {
 	until  time.Duration // expiry, in boot time
 }
 
-// replaceFailedLeaders runs monitorLeader for each leader that this member follows,
-// until the node stops. Each change of leader starts a new epoch and cancels
-// the previous one's context.
+// replaceFailedLeaders runs monitorLeader for each leader that this member
+// follows, until the node stops.
 func (n *Node) replaceFailedLeaders() {
 	for n.ctx.Err() == nil {
 		e := n.epoch.Load()

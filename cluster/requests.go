@@ -68,10 +68,9 @@ func (n *Node) requestCommitIndexOnce(ctx context.Context) (uint64, error) {
 	return commitIndexMethod.Call(ctx, n.cfg.Link, addr, link.None{})
 }
 
-// RequestTransfer asks the leader to transfer leadership to the given member,
-// or to the best candidate if to is AnySuccessor (zero). It can be called on
-// any member. It waits until this member sees a new leader, and returns that
-// leader's ID.
+// RequestTransfer asks the leader to transfer leadership to the given member, or
+// to the best candidate if to is AnySuccessor. It can be called on any member. It
+// waits until this member sees a new leader, and returns that leader's ID.
 func (n *Node) RequestTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
 	previous, addr := n.Leader()
 	var err error

@@ -14,11 +14,10 @@ import (
 // guardedTransport wraps Raft's transport for two purposes.
 //
 // First, it lets the leader prove that it's still the leader before granting a
-// delivery lease. For each peer, it records when we sent the latest
-// AppendEntries request that the peer responded to in the current term, as a
-// boot time (the time since our host started). Raft's VerifyLeader isn't strict
-// enough for this: it counts non-voters, and accepts responses to heartbeats
-// sent long ago, such as before this process was paused.
+// delivery lease. For each peer, it records when we sent the latest AppendEntries
+// request that the peer responded to in the current term, as a boot time. Raft's
+// VerifyLeader isn't strict enough for this: it counts non-voters, and accepts
+// responses to heartbeats sent long ago, such as before this process was paused.
 //
 // Second, it works around problems in hashicorp/raft (the numbers refer to its
 // issue tracker) by ensuring that:

@@ -56,7 +56,7 @@ type Response struct {
 	// OtherCA is a second CA to trust during a CA rotation.
 	OtherCA []byte `cbor:"7,keyasint,omitempty"`
 	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that these CAs were read from
-	// Witness is set if the new member votes but doesn't accept or deliver mail.
+	// Witness is set if the new member is a witness.
 	Witness bool `cbor:"9,keyasint,omitempty"`
 	// IsTemporary is set if Error may go away by itself, as a lack of quorum can.
 	IsTemporary bool `cbor:"10,keyasint,omitempty"`

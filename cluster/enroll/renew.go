@@ -9,8 +9,8 @@ import (
 )
 
 // An enrolled host needs a new certificate before its current one expires, and
-// when the cluster's certificate authority (CA) is rotated. This file defines
-// the messages for renewing it.
+// when the cluster's CA is rotated. This file defines the messages for renewing
+// it.
 
 // RenewRequest asks for a new certificate for an existing key.
 type RenewRequest struct {

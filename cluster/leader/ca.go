@@ -22,9 +22,7 @@ func (d *duties) useNewCA(ctx context.Context) error {
 	if boundary.Rotation == nil || boundary.Rotation.NewCASigns {
 		return nil
 	}
-	// Wait until every member trusts the new CA, which is identified by its pin
-	// (key hash). ops.Use stands for step 2, and MemberBehindCA looks for a
-	// member that this step would lock out.
+	// Wait until every member trusts the new CA.
 	if _, isAnyBehind := v.MemberBehindCA(ops.Use, boundary.Rotation.Pin); isAnyBehind {
 		return nil
 	}

@@ -12,9 +12,8 @@ import (
 )
 
 // This file moves work off members so that they can be stopped without putting
-// mail at risk. It applies to members that an administrator is draining
-// (emptying while they run, typically for maintenance) and to retired members,
-// which have been removed or replaced.
+// mail at risk. It applies to members that an administrator is draining, and to
+// retired members.
 //
 // Their messages are reassigned in passes. A pass is a series of Takeover
 // entries, each covering one batch of messages, and may span several rounds of
@@ -66,8 +65,6 @@ func (p pass) isAheadOfMembers(beats cluster.Heartbeats, now time.Duration) bool
 func (d *duties) declareRetiredDown(ctx context.Context) error {
 	for _, m := range d.members() {
 		retiredButUp := m.RetiredAt != 0 && m.Up
-		// BlockLeases stops new leases, and returns true once the existing ones
-		// have expired.
 		if !retiredButUp || !d.node.BlockLeases(m.ID) {
 			continue
 		}
@@ -89,10 +86,9 @@ func (d *duties) declareRetiredDown(ctx context.Context) error {
 // draining, or is retired and still has mail.
 //
 // If a member is down, its undelivered messages are more urgent, so we wait for
-// takeOver to reassign them. The member's Phase tracks that work. Afterward
-// it's PhaseDone, and any drain can continue, or PhaseHolders if the member is
-// retired. PhaseHolders means that our passes must now reassign its delivered
-// mail (the Safety Net).
+// takeOver to reassign them. The member's Phase tracks that work. Afterward it's
+// PhaseDone, and any drain can continue, or PhaseHolders if the member is retired.
+// PhaseHolders means that our passes must now reassign its delivered mail.
 func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
 		// Draining stays set after a drain finishes.
@@ -117,8 +113,6 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 		}
 
 		// Propose batches until the pass ends or this round's time is up.
-		// LastWorkIndex is the index of the latest entry, ignoring routine ones
-		// such as clock ticks.
 		err := d.proposeWithinBudget(ctx, command.KindTakeover, command.MemberChange{Member: m.ID, Rows: passRows})
 		p.lastEntryAt, p.index = d.node.SinceBoot(), d.state.LastWorkIndex()
 		p.workTime += p.lastEntryAt - now

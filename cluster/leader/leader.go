@@ -5,8 +5,7 @@
 // loop, up to five times a second, the leader checks whether it needs to
 // advance the time, declare a silent member down and reassign its messages,
 // change the voters, empty a drained member or delete expired mail. It learns
-// how the members are doing from their heartbeats, the periodic requests for a
-// lease to deliver mail (see cluster.Heartbeat).
+// how the members are doing from their heartbeats (see cluster.Heartbeat).
 //
 // The main type is [Term], which represents one term as leader. Start reading
 // at [Term.RunDuties] and runRound, which lists every task. The tasks are

@@ -11,22 +11,14 @@ import (
 	"mailraft/resubmit"
 )
 
-// A resubmit request redelivers mail from the Safety Net, the store of
-// delivered mail, for example after a mailbox database loses its most recent
-// mail in a failover. Package resubmit paces these requests, and this file
-// gives it access to the replicated state and the log by implementing
-// resubmit.Requests on Term.
-//
-// A request can be suspended by an administrator, or automatically by back
-// pressure when a member is low on disk space or memory or the queue is long.
+// Package resubmit paces resubmit requests, and this file gives it access to
+// the replicated state and the log by implementing resubmit.Requests on Term.
 
 // ListOpen implements resubmit.Requests. It returns the unfinished resubmit
 // requests, their combined rate limit in messages per second, and a channel
 // that is closed when the state changes.
 //
-// A message is normally resubmitted by the member that delivered it. When other
-// members do so on its behalf, they use a child request, called a shadow
-// request. These aren't listed separately, but are included in their parent's
+// Shadow requests aren't listed separately, but are included in their parent's
 // counts.
 func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan struct{}) {
 	changed = t.state.Changed() // get this before the view so we can't miss a new request
@@ -49,9 +41,7 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 		}
 		list = append(list, resubmit.Request{
 			ID: r.ID,
-			// Activation is set if a change of active copy, such as a failover,
-			// created the request. OwnMail limits a request to one mailbox's
-			// own mail, and is set on all requests from the helpdesk role.
+			// OwnMail is set on all requests from the helpdesk role.
 			ForActivation:       r.Activation != 0,
 			ForHelpdesk:         r.OwnMail,
 			Rate:                r.Rate,

@@ -78,12 +78,8 @@ func (d *duties) declareDown(ctx context.Context) error {
 // including any takeovers that an earlier leader left unfinished. It runs until
 // they're done, regardless of roundBudget.
 //
-// Phase.MovesActive is true in the first two phases of a takeover.
-// PhasePrimaries finds a new owner for the messages that the member was due to
-// deliver. PhaseShadows finds a new shadow server (the standby that delivers a
-// message if its owner fails) where the member had that role. If the member has
-// been removed or replaced, emptyMembers then moves its delivered mail in a
-// final phase, PhaseHolders.
+// If the member has been removed or replaced, emptyMembers then moves its
+// delivered mail in a final phase, PhaseHolders.
 func (d *duties) takeOver(ctx context.Context) error {
 	for _, m := range d.members() {
 		if m.Up || !m.Phase.MovesActive() {

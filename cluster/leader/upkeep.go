@@ -16,9 +16,7 @@ import (
 // This file contains the leader's routine maintenance tasks. The state machine
 // has no clock and never acts on its own, so the leader proposes an entry
 // whenever work is due. Each entry handles a limited number of messages,
-// because new mail is held up while it's applied. Each call to
-// proposeWithinBudget repeats a command until its work is done or roundBudget,
-// one second, has passed.
+// because new mail is held up while it's applied.
 
 const (
 	tickInterval     = time.Second
@@ -37,15 +35,13 @@ const (
 // tick proposes a Tick entry, if one is due, to advance the state machine's
 // time. Ticks are less frequent once the cluster is idle, meaning that for
 // idleAfter it has had no queued mail and only routine log entries, such as
-// ticks and health reports. LastWorkIndex is the last entry that wasn't
-// routine.
+// ticks and health reports.
 //
 // A tick also copies members' progress from their heartbeats into the state,
 // where these numbers only ever increase:
 //
-//   - Complete and CompleteActive, the log indexes up to which the member has
-//     the content of all its messages, and of the undelivered ones. A member
-//     can only take over a message whose content it has.
+//   - Complete and CompleteActive. A member can only take over a message whose
+//     content it has.
 //   - Commit, its commit index. This reveals a member that comes back with an
 //     older disk image.
 //   - Starts, its number of startups. Once a member has started, its join can
@@ -63,10 +59,9 @@ func (d *duties) tick(ctx context.Context) error {
 	settings, hasMail := v.Settings(), v.CountActive(1 /* limit */) > 0
 	v.Close()
 	tick := command.Tick{Clocks: d.clockStatus()}
-	// Retries are driven by the log's time, so they need frequent ticks. So
-	// does a forward jump in the members' clocks, which the log's time only
-	// follows after a delay that ends at FollowJumpAt (zero if no jump is
-	// pending). The delay leaves time to correct a mistake.
+	// Retries are driven by the log's time, so they need frequent ticks. So does
+	// a forward jump in the members' clocks, which the log's time only follows
+	// after a delay that ends at FollowJumpAt.
 	isBusy := hasMail || tick.Clocks.AreAhead() || settings.Boundary.FollowJumpAt != 0
 
 	beats := d.node.Heartbeats()
@@ -124,10 +119,9 @@ func (d *duties) clockStatus() command.Clocks {
 }
 
 // protect restores the redundancy of undelivered messages. Each one needs a
-// running primary server to deliver it, a shadow server to take over if the
-// primary fails, and enough holders (members that store its content). The
-// Protect command assigns missing primary and shadow servers, and records when
-// a message has enough holders again. Members fetch the content on their own.
+// running primary server, a shadow server and enough holders. The Protect
+// command assigns missing primary and shadow servers, and records when a
+// message has enough holders again. Members fetch the content on their own.
 //
 // Messages that can't be fixed yet are retried on every run, and there may be
 // many, for example while one of the two members that store the mail is down.
@@ -211,8 +205,7 @@ func (d *duties) expandGroups(ctx context.Context) error {
 }
 
 // expire deletes delivered messages that have reached the end of their hold
-// time in the Safety Net, where they're kept in case they need to be
-// resubmitted.
+// time in the Safety Net.
 func (d *duties) expire(ctx context.Context) error {
 	now, ok := d.node.ClusterTime()
 	if !ok {

@@ -17,9 +17,8 @@ import (
 // This file adds members to the Raft configuration and removes them without
 // losing mail. Message content isn't stored in the log, so Raft alone doesn't
 // guarantee that the remaining members have it. A new member therefore becomes
-// a voter only once it has the undelivered mail of its shard (the group of
-// members that store the same mail), and a member leaves only once the others
-// have everything it stores.
+// a voter only once it has the undelivered mail of its shard, and a member
+// leaves only once the others have everything it stores.
 //
 // A graceful removal sets these fields of tables.Member, in order:
 //
@@ -170,8 +169,6 @@ func (d *duties) canPromote(id mail.MemberID) bool {
 		// This sum is the leader's applied index when the heartbeat arrived.
 		d.promotionIndex[id] = beat.Applied + beat.Lag
 	}
-	// Stalled means that it's applying entries too slowly. CompleteActive is
-	// the log index up to which it has the content of undelivered mail.
 	return !beat.Stalled && d.node.SinceBoot()-beat.At <= maxHeartbeatAge && beat.CompleteActive >= d.promotionIndex[id]
 }
 
@@ -225,8 +222,6 @@ func (d *duties) hasQuorum(voters []mail.MemberID) bool {
 func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartbeats, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
 		beat, hasReported := beats[m.ID]
-		// Complete is the log index up to which it has the content of both
-		// delivered and undelivered mail.
 		return hasReported && !beat.Stalled && beat.Complete >= index
 	}
 	for _, shard := range s.Shards() {

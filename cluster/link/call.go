@@ -90,8 +90,7 @@ func (c *clientConn) handle(f frame) error {
 }
 
 // call sends a request and waits for the response. It first blocks until enough
-// slots are free. Slots limit the server's load from this connection: each
-// pending call takes one, and a large request takes more.
+// slots are free.
 //
 // If ctx is done while the call is pending, call asks the peer to cancel it and
 // returns ErrUnknownOutcome. The slots remain held until the response arrives,

@@ -14,8 +14,8 @@ import (
 
 // A host obtains a certificate by sending the CA a certificate signing request
 // (CSR), so its private key never leaves the host. This file creates and
-// verifies CSRs. It also computes the CA's pin, a hash of its public key that a
-// new host gets in its join token and uses to recognize the CA.
+// verifies CSRs. It also computes the CA's pin, which a new host gets in its
+// join token and uses to recognize the CA.
 
 // maxRequestSize is the maximum size of a CSR in bytes. Ours are about 250.
 const maxRequestSize = 4 << 10

@@ -10,11 +10,10 @@ import (
 )
 
 // The CA's key is stored in the replicated state, encrypted with a secret that
-// is unique to that CA. When the CA is rotated (replaced with a new one), the
-// new secret has to reach every member, including any that are down, but not an
-// attacker who knows the old secret. We therefore distribute the new secret
-// through the Raft log, encrypted to each member's public key with HPKE (RFC
-// 9180).
+// is unique to that CA. When the CA is rotated, the new secret has to reach
+// every member, including any that are down, but not an attacker who knows the
+// old secret. We therefore distribute the new secret through the Raft log,
+// encrypted to each member's public key with HPKE (RFC 9180).
 
 // secretLabel is the HPKE info string. It provides domain separation from other
 // uses of a member's key.

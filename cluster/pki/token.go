@@ -41,11 +41,10 @@ var (
 type Token struct {
 	pin    string
 	secret [secretSize]byte
-	// Witness is set if the new member will be a witness, which votes but
-	// doesn't accept or deliver mail. It inserts ".witness" before the
-	// checksum. This is only a hint that lets setup on the new host skip the
-	// mail-related prompts. The cluster keeps its own record of what the token
-	// allows.
+	// Witness is set if the new member will be a witness. It inserts ".witness"
+	// before the checksum. This is only a hint that lets setup on the new host
+	// skip the mail-related prompts. The cluster keeps its own record of what the
+	// token allows.
 	Witness bool
 }
 

@@ -33,8 +33,7 @@ func (p *Port) acceptConnections() {
 		raw, err := p.ln.Accept()
 		if err == nil {
 			wait = minWait
-			// Don't spend a slot on a ping, a liveness check that just connects
-			// and hangs up.
+			// Don't spend a slot on a ping.
 			if isFinishedPing(raw) {
 				raw.Close()
 				continue

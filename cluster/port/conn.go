@@ -65,8 +65,7 @@ func (c *Conn) PeerCertificates() []*x509.Certificate { return c.peerChain }
 // Read may be evicted to admit a new one, so that idle connections can't
 // prevent hosts from joining.
 func (c *Conn) Read(b []byte) (int, error) {
-	// A slot can only be evicted while it isn't marked as serving. These calls
-	// do nothing if the slot is nil.
+	// A slot can only be evicted while it isn't marked as serving.
 	c.joinSlot.SetServing(false)
 	n, err := c.Conn.Read(b)
 	c.joinSlot.SetServing(true)

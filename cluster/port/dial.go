@@ -13,11 +13,10 @@ import (
 
 // This file opens connections to a member's cluster port. Hosts that have a
 // certificate use Port.Dial. A new host uses DialJoin instead, because all it
-// has is the CA's pin (public key hash) from its join token.
+// has is the CA's pin from its join token.
 
 // dialTimeout bounds a dial, even if the context allows longer. It includes the
-// TLS handshake and the wait for the welcome, the message in which the member
-// accepts or rejects the connection.
+// TLS handshake and the wait for the welcome.
 const dialTimeout = 10 * time.Second
 
 // Dial connects to the member at addr using the given protocol and returns a

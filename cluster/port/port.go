@@ -46,7 +46,7 @@ type Credentials struct {
 	// CA is the pool of trusted CAs. It contains two during a CA rotation.
 	CA *x509.CertPool
 	// IssuerDER is the certificate of the CA that signed Cert. It's sent to
-	// joining hosts, which know only its pin (public key hash).
+	// joining hosts, which know only its pin.
 	IssuerDER []byte
 	// CAs holds the same trusted certificates as the CA pool, in DER form.
 	CAs [][]byte

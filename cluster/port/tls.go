@@ -164,9 +164,8 @@ func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, now time.Time,
 }
 
 // pinConfig returns the TLS configuration for a joining host. It trusts any
-// member whose CA matches pin, the hash of the CA's public key. crypto/tls
-// calls VerifyConnection before the client has sent anything but its
-// ClientHello.
+// member whose CA matches pin. crypto/tls calls VerifyConnection before the
+// client has sent anything but its ClientHello.
 func pinConfig(pin string) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,

@@ -13,8 +13,7 @@ import (
 )
 
 // This file fetches missing content from other members, so that any member of a
-// shard (a group of members that store the same mail) can take over any of its
-// messages.
+// shard can take over any of its messages.
 //
 // The scan (scan.go) adds an item to Repairer.missing for each missing content
 // ID. Unless it's being fetched, the item is also in one of two queues.
@@ -212,7 +211,6 @@ func (r *Repairer) fetchOne(item *missingContent) {
 	if err == nil && !isLocal {
 		r.counts.Fetched++
 		r.counts.FetchedBytes += item.content.Size
-		// The survey estimates how much content is still missing.
 		r.survey.recordFetch(item.message, item.content.Size)
 	}
 

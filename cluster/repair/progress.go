@@ -8,10 +8,8 @@ import (
 
 // survey counts all the content that this member is missing, so that the status
 // report can estimate how long a new or returning member will take to catch up.
-// The scan (scan.go), which finds missing content and queues it in
-// Repairer.missing to be fetched, can't provide this total because it pauses
-// once a few thousand fetches are queued. The survey goes through the same
-// messages, but only counts.
+// The scan can't provide this total because it pauses once a few thousand fetches
+// are queued. The survey goes through the same messages, but only counts.
 type survey struct {
 	round          int     // identifies this survey, so that results from older ones are ignored
 	next           mail.ID // messages with lower IDs have been counted
@@ -50,8 +48,7 @@ func (r *Repairer) startSurvey(end mail.ID) {
 
 // countMissing counts the missing content of messages in [low, high), adds it
 // to the survey for the given round, and returns the ID to resume from. It
-// stops after scanBatchSize messages to avoid keeping a view (a snapshot of the
-// state) open for too long.
+// stops after scanBatchSize messages to avoid keeping a view open for too long.
 func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	v := r.State.View()
 	defer v.Close()
@@ -71,8 +68,6 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 		}
 
 		throttle.yield()
-		// missingContentOf returns nil unless we need to fetch the content that c
-		// describes.
 		if r.missingContentOf(v, lookup, id, c) != nil {
 			contents++
 			bytes += c.Size

@@ -147,13 +147,11 @@ type Repairer struct {
 	missing     map[mail.ContentID]*missingContent // both queued and in-flight fetches
 	corrupt     map[mail.ContentID]bool            // content found to be corrupt and not repaired since
 	activeQueue []*missingContent                  // content of undelivered messages
-	// finishedQueue is for delivered messages, which are kept in case they must
-	// be delivered again.
+	// finishedQueue is for delivered messages.
 	finishedQueue []*missingContent
 	unavailable   int // items in missing that have failed at least once
-	// survey estimates how much is missing until the scan has finished.
-	survey survey
-	counts Progress // only the running totals are set
+	survey        survey
+	counts        Progress // only the running totals are set
 }
 
 // New returns a Repairer that does nothing until [Repairer.Start] is called.

@@ -30,9 +30,8 @@ import (
 // Message IDs increase in order of acceptance, so new messages can be checked
 // as they arrive. Because a file can disappear without a trace, we also recheck
 // all existing messages at startup, after installing a Raft snapshot and after
-// each scrub (a pass over the disk that looks for corruption). These messages
-// are the backlog, which is processed from newest to oldest. The checked range
-// therefore grows in both directions:
+// each scrub. These messages are the backlog, which is processed from newest to
+// oldest. The checked range therefore grows in both directions:
 //
 //	oldest ... backlogEnd ... next ... newest
 //	    backlog    |  checked  |    new
@@ -48,14 +47,14 @@ type scan struct {
 const (
 	scanInterval = 250 * time.Millisecond
 	idleDelay    = 750 * time.Millisecond // extra delay while nothing is missing and the state is unchanged
-	// scanBatchSize limits the messages read per view (state snapshot), since
-	// an open view keeps disk space from being freed.
+	// scanBatchSize limits the messages read per view, since an open view keeps
+	// disk space from being freed.
 	scanBatchSize = 20_000
 )
 
 // resetBacklog restarts the scan with all existing messages in the backlog. It
-// also discards the survey, which counts missing content for progress reports.
-// Incrementing survey.round invalidates one that's still running.
+// also discards the survey. Incrementing survey.round invalidates one that's
+// still running.
 func (r *Repairer) resetBacklog() {
 	v := r.State.View()
 	defer v.Close()
@@ -93,8 +92,6 @@ func (r *Repairer) precheckBacklog() {
 func (r *Repairer) hasAllContent(v *tables.View) bool {
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
-	// r.checked is only a statistic. The throttle sleeps now and then, to limit
-	// our CPU use.
 	for c := range v.Contents(mail.ContentID{}) {
 		r.checked.Add(1)
 		if _, ok := contents.Stat(c.ID); !ok || r.ctx.Err() != nil {
@@ -247,8 +244,7 @@ func (r *Repairer) scanBacklog() (more bool) {
 }
 
 // missingContentOf returns an item to fetch if this member should have message
-// id's content but doesn't, and nil otherwise. contents is the content store
-// with a short-lived cache.
+// id's content but doesn't, and nil otherwise.
 func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id mail.ID, placement tables.Placement) *missingContent {
 	r.checked.Add(1)
 	if !r.mustStore(placement) {
@@ -274,8 +270,8 @@ func (r *Repairer) missingContentOf(v *tables.View, contents *content.Lookup, id
 }
 
 // addMissing queues the items in found, merging any that are already known. It
-// keeps finishedQueue, the fetch queue for delivered messages, sorted so that
-// content with the fewest known copies comes first, and then the newest.
+// keeps finishedQueue sorted so that content with the fewest known copies comes
+// first, and then the newest.
 func (r *Repairer) addMissing(found []*missingContent) {
 	if len(found) == 0 {
 		return

@@ -11,12 +11,12 @@ import (
 // messages. A member can't deliver or take over a message without its content,
 // so this runs ahead of the full scan, which can take a long time.
 //
-// The state indexes active messages by primary server, the member responsible
-// for delivering them. We go through the servers one at a time, in batches. A
-// message could be missed if, between batches, it moved from a server we
-// haven't checked to one we have. Messages only move when their server is down
-// or voluntarily hands them over. We therefore check servers that are down
-// first, and start over if any server goes up or down or hands over messages.
+// The state indexes active messages by primary server. We go through the
+// servers one at a time, in batches. A message could be missed if, between
+// batches, it moved from a server we haven't checked to one we have. Messages
+// only move when their server is down or voluntarily hands them over. We
+// therefore check servers that are down first, and start over if any server
+// goes up or down or hands over messages.
 type activeScan struct {
 	done      bool
 	servers   []serverState   // as of the start of the scan, to detect changes
@@ -78,7 +78,6 @@ func (r *Repairer) scanActive() {
 				return
 			}
 			a.next = nextID(m.ID)
-			// missingContentOf returns nil unless we need to fetch the content.
 			if item := r.missingContentOf(v, contents, m.ID, m.Placement()); item != nil {
 				found = append(found, item)
 			}

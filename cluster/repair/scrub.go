@@ -19,15 +19,15 @@ import (
 // while other members still have intact copies. Corrupt content is fetched
 // again. A corrupt log or state stops the process, and is replaced on restart.
 //
-// Each pass reads the content (stored in numbered files called segments), the
-// Raft log and the replicated state, then triggers a rescan for missing
-// content. Only the position within the segments survives a restart. Routine
-// passes read ScrubRate bytes per second, and are disabled if that's zero.
+// Each pass reads the content, the Raft log and the replicated state, then
+// triggers a rescan for missing content. Only the position within the segments
+// survives a restart. Routine passes read ScrubRate bytes per second, and are
+// disabled if that's zero.
 //
 // Disks tend to corrupt neighboring blocks together, so any corruption makes
-// the scrub urgent. It then runs at FetchRate (the limit on fetching from other
-// members) or faster, even if routine passes are disabled, until it has read
-// all content without finding anything new. Three flags track this:
+// the scrub urgent. It then runs at FetchRate or faster, even if routine passes
+// are disabled, until it has read all content without finding anything new.
+// Three flags track this:
 //
 //   - hasNewCorruption is set when corruption is found, and requests a pass.
 //   - isUrgentPass takes over when that pass starts, and is cleared once it has
@@ -57,8 +57,7 @@ type scrub struct {
 	unchecked        map[uint32]error // errors for segments that couldn't be checked, by segment number
 }
 
-// ScrubProgress reports the status of the scrub, a member's background check
-// for corruption.
+// ScrubProgress reports the status of the scrub.
 type ScrubProgress struct {
 	Pass           int64     // number of the current or most recent pass
 	Bytes          int64     // bytes read in this pass
@@ -332,8 +331,7 @@ func (s *scrub) limitRead(size int64) bool {
 
 // handleCorruptContent counts corrupt content found by the scrub and has it
 // fetched again. It ignores c because HandleCorruption identifies the content
-// from err. If the corruption is new, HandleCorruption also calls
-// recordCorruption.
+// from err.
 func (s *scrub) handleCorruptContent(c mail.Content, err error) {
 	s.mu.Lock()
 	s.stats.Damaged++

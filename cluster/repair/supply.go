@@ -21,10 +21,10 @@ import (
 // messages being marked as lost, which happens late, and not at all while a
 // member is down.
 //
-// A member normally stores only the mail of its own shard (group of members),
-// but the result also includes other shards' content if no running member has
-// it. Otherwise, running salvage against a member of the wrong shard would find
-// nothing to recover, and the administrator might erase the old disk.
+// A member normally stores only the mail of its own shard, but the result also
+// includes other shards' content if no running member has it. Otherwise,
+// running salvage against a member of the wrong shard would find nothing to
+// recover, and the administrator might erase the old disk.
 func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 	v := r.State.View()
 	defer v.Close()
@@ -32,7 +32,6 @@ func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 	contents := r.Content.Lookup()
 	s := v.Settings()
 	self, _ := v.Member(r.Self)
-	// Each message's placement identifies its content and which members must store it.
 	for id, placement := range v.Placements(mail.ID{} /* from */) {
 		_, isPresent := contents.Stat(placement.ID)
 		// Another shard's content counts as present if a member that is running
@@ -54,9 +53,8 @@ func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 // of the accepted message, and does nothing if the message no longer exists.
 //
 // If the message belongs to another shard, Supply also adds this member to the
-// message's Holders, the members known to have its content, and we keep it as a
-// stand-in for that shard. Otherwise the cluster wouldn't know that the content
-// is available here.
+// message's Holders, and we keep it as a stand-in for that shard. Otherwise the
+// cluster wouldn't know that the content is available here.
 func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	v := r.State.View()
 	m, exists := v.Message(id)

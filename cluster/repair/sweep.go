@@ -72,9 +72,8 @@ func (r *Repairer) runSweeps() {
 		finished = time.Now()
 		took = finished.Sub(started)
 		freedBefore = freed
-		// Content is stored in large files called segments. Rolled means that
-		// the one being written held nothing we need. It's being closed so that
-		// the next sweep can delete it.
+		// Rolled means that the segment being written held nothing we need. It's
+		// being closed so that the next sweep can delete it.
 		mayHaveMore = err != nil || stats.Removed > 0 || stats.Rolled
 	}
 }
@@ -88,8 +87,8 @@ func (r *Repairer) sweepNow() (content.SweepStats, error) {
 	return r.Sweep(v, v.Applied().Time)
 }
 
-// Sweep deletes content that isn't needed according to v, a snapshot of the
-// state, at time now. It runs automatically after [Repairer.Start].
+// Sweep deletes content that isn't needed according to v at time now. It runs
+// automatically after [Repairer.Start].
 //
 // Content is kept if a message refers to it, a running backup has pinned it, or
 // its message could still be accepted.

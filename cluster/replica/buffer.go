@@ -6,10 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// Outgoing content is split into frames, the messages of the wire protocol, and
-// each frame is built in a pooled, reference-counted buffer. An upload puts the
-// same buffer in every peer's send queue, so the data is copied only once
-// regardless of the number of peers.
+// Outgoing content is split into frames, and each frame is built in a pooled,
+// reference-counted buffer. An upload puts the same buffer in every peer's send
+// queue, so the data is copied only once regardless of the number of peers.
 
 // Buffer sizes in bytes, including space for the frame header. An upload starts
 // with a small buffer, because most messages fit in one and many SMTP clients
@@ -20,10 +19,9 @@ const (
 	largeSize = 64 << 10
 )
 
-// buffer holds one frame. The first maxHeaderSize bytes of b are reserved for
-// the header, and the payload follows. Once the payload is complete, seal (in
-// frame.go) writes the header. Headers vary in length, so there may be unused
-// bytes at the front:
+// buffer holds one frame. The first maxHeaderSize bytes of b are reserved for the
+// header, and the payload follows. Once the payload is complete, seal writes the
+// header. Headers vary in length, so there may be unused bytes at the front:
 //
 //	| unused | header | payload |
 //	0        start    maxHeaderSize

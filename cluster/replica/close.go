@@ -13,22 +13,8 @@ import (
 )
 
 // This file finishes an upload and decides whether the content is durable
-// enough for the message to be accepted. A member that has synced the entire
-// content is called a holder. This member must always be one, and Config
-// supplies the remaining rules:
-//
-//   - MinHolders returns the number of voters that must be holders, normally a
-//     majority of the shard and at least two.
-//   - Acceptable constrains who they are. For example, one of them must be able
-//     to take over the message.
-//   - Preferred is a best-effort goal, such as having a holder at another site.
-//     We wait at most StragglerWait for it.
-//
-// The upload tracks each peer as a target, which is either streaming (it has
-// been sent all the data so far and hasn't responded), confirmed (it's a
-// holder), dropped (it missed some data, but we can resend it), rejected (it
-// sent an error that a retry wouldn't fix), or spare (it's outside the shard
-// and only used if we need a stand-in).
+// enough for the message to be accepted. This member must always be a holder,
+// and Config supplies the remaining rules.
 
 // ErrNoMajority indicates that too few voters have stored an upload. Use
 // errors.As with *NoMajority for the details.
@@ -98,8 +84,7 @@ func (u *Upload) noMajority(cause error) error {
 // checksum. It returns the content's metadata and its holders. If a required
 // voter missed some of the data, Close resends the entire content to it.
 //
-// Each holder stores notAfter, the time after which it may delete the content
-// if no message refers to it.
+// Each holder may delete the content after notAfter if no message refers to it.
 //
 // The error wraps a *NoMajority if ctx is done, the Replica is closed or too
 // many voters reject the upload. If the local disk fails, it wraps the disk
@@ -168,9 +153,8 @@ func (u *Upload) recordSizeAndSum(notAfter mail.Time) {
 }
 
 // recordLocalCommit is the callback for the local commit. It also releases the
-// claim, the lock that keeps other writers away from this content. If we
-// released it before the sync, another writer could find the content on disk
-// and wrongly assume that it's durable.
+// claim. If we released it before the sync, another writer could find the
+// content on disk and wrongly assume that it's durable.
 func (u *Upload) recordLocalCommit(err error) {
 	u.mu.Lock()
 	u.syncedLocally, u.localErr = err == nil, err
@@ -194,8 +178,8 @@ const downThreshold = 3 * time.Second
 // succeed.
 func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	u.updateVoters(u.r.Peers())
-	// resends does nothing until it's started. It's safe to start it on every
-	// pass, since it skips the resends that are already running.
+	// It's safe to start resends on every pass, since it skips the resends that
+	// are already running.
 	var resends resender
 	defer resends.stopAll()
 	var stragglerTimer <-chan time.Time // the timer starts after the local sync

@@ -138,10 +138,9 @@ func (l *peerLink) run() {
 	}
 }
 
-// dial connects to the peer and exchanges hello frames, which carry the
-// protocol version and both member IDs. role is roleUpload or rolePull, and
-// tells the peer what the connection is for. dial fails if the address turns
-// out to belong to a different member.
+// dial connects to the peer and exchanges hello frames. role is roleUpload or
+// rolePull, and tells the peer what the connection is for. dial fails if the
+// address turns out to belong to a different member.
 func (l *peerLink) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) {
 	l.mu.Lock()
 	addr := l.addr

@@ -12,18 +12,13 @@ import (
 // other hand, a peer that's dropped from an upload has to pull the content
 // later. As a compromise, each upload has a short grace period
 // (Limits.GracePeriod) that it can spend waiting for peers it doesn't need.
-//
-// The upload tracks each peer as a target. A target is streaming as long as it
-// has been given every frame and hasn't responded. Once it's dropped it gets no
-// more frames, although Close can resend it the entire content.
 
 // offerToPeers queues the encoded frame b for every streaming peer. If a peer's
 // send queue is full:
 //
 //   - We wait if the upload needs that peer. It doesn't if this member and the
 //     voters that are keeping up (their queues are at most half full) are
-//     enough to satisfy both Config.MinHolders and Config.Acceptable, which
-//     checks requirements other than their number.
+//     enough to satisfy both Config.MinHolders and Config.Acceptable.
 //   - Otherwise, we wait for what's left of the upload's grace period and then
 //     drop the peer. Without a grace period, the slower of two similar peers
 //     would be dropped from every large upload.
@@ -150,8 +145,6 @@ func (u *Upload) dropSlowPeers() nextStep {
 			continue
 		}
 		exhausted := u.graceUsed >= u.r.GracePeriod
-		// markOrCheckSlow marks the peer as slow if exhausted is set, and reports
-		// whether any upload has marked it.
 		if !t.sess.markOrCheckSlow(exhausted) {
 			next = waitSlowPeer
 			continue

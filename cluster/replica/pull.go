@@ -19,9 +19,8 @@ import (
 // and checksum.
 //
 // A peer responds to PULL with a single PUT, with BEGIN, DATA frames and END,
-// or with NACK. PUT carries small content whole. NACK means that the peer can't
-// supply the content, and may also arrive partway through. See serve.go for
-// that side.
+// or with NACK. NACK means that the peer can't supply the content, and may also
+// arrive partway through. See serve.go for that side.
 
 // sharedPull is an in-progress transfer, shared by all callers pulling the same
 // content. It's canceled when no callers remain.
@@ -38,8 +37,8 @@ type sharedPull struct {
 // want. Content that's already here isn't reread, so discard a corrupt copy
 // first.
 //
-// want.NotAfter is stored with the content, and says when it may be deleted if
-// no message refers to it. If it's zero, the peer's value is used.
+// want.NotAfter is stored with the content. If it's zero, the peer's value is
+// used.
 //
 // The error wraps ErrNotFound only if every peer reported that it doesn't have
 // the content.
@@ -95,10 +94,9 @@ func (r *Replica) runPull(ctx context.Context, p *sharedPull, want mail.Content)
 	close(p.done)
 }
 
-// fetchAndCommit fetches content from a peer and commits it to the local disk.
-// It first waits until fewer than Limits.MaxPulls pulls are running, and then
-// for the claim, an exclusive lock on writing this content. The claim is held
-// until the commit finishes, even if ctx is done first.
+// fetchAndCommit fetches content from a peer and commits it to the local disk. It
+// first waits until fewer than Limits.MaxPulls pulls are running, and then for the
+// claim. The claim is held until the commit finishes, even if ctx is done first.
 func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	select {
 	case r.pullSlots <- struct{}{}:

@@ -24,13 +24,10 @@ type Peer struct {
 	// Voter is set if the peer votes in Raft elections. Only voters count
 	// toward Config.MinHolders.
 	Voter bool
-	// Rank says whether the peer is in our shard, in another shard or a witness
-	// (a voter that belongs to no shard).
-	Rank Rank
+	Rank  Rank
 }
 
-// Config configures a Replica. Several of its callbacks evaluate a set of
-// holders, the members that have synced an upload's content to disk.
+// Config configures a Replica.
 type Config struct {
 	Self   mail.MemberID
 	Disk   Disk
@@ -52,8 +49,7 @@ type Config struct {
 	MinHolders func(voters int) int
 
 	// Acceptable reports whether the holders meet any requirements beyond their
-	// number. For example, one must be eligible to be the shadow server, which
-	// takes over the message if this member fails.
+	// number. For example, one must be eligible to be the shadow server.
 	Acceptable func(holders []mail.MemberID) bool
 
 	// NeedsNoStandIn reports whether these voters would be enough for an
@@ -184,8 +180,6 @@ func (r *Replica) PeersOutOfSpace() bool {
 		}
 		voters++
 		switch s := r.linkTo(p).currentSession(); {
-		// A peer is only writable while we have a session, the connection that
-		// carries uploads.
 		case s == nil:
 		case s.peerDiskFull.Load():
 			isAnyFull = true

@@ -52,7 +52,6 @@ func (rs *resender) start(ctx context.Context, u *Upload) {
 	for i, t := range u.targets {
 		isWanted := t.peer.Voter && t.state == dropped || slices.Contains(standIns, t)
 		if isWanted && !rs.running[i] {
-			// tryStartTask returns false if the Replica is closed.
 			rs.running[i] = u.r.tryStartTask(func() { rs.run(i) })
 		}
 	}
@@ -86,9 +85,8 @@ func (rs *resender) run(i int) {
 // resend queues the entire content for the peer of u.targets[i], waiting for a
 // connection if necessary. It doesn't wait for the peer's response.
 //
-// A target is the upload's state for one peer, and is tied to a single session
-// (connection). resend therefore replaces u.targets[i] with a fresh one, which
-// starts out in the streaming state.
+// A target is tied to a single session. resend therefore replaces u.targets[i]
+// with a fresh one, which starts out in the streaming state.
 func (u *Upload) resend(ctx context.Context, i int) error {
 	u.mu.Lock()
 	old := u.targets[i]
@@ -163,9 +161,8 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 	return nil
 }
 
-// waitAndQueue blocks until there's space in the send queue, then queues b. The
-// queue takes its own reference, so the caller must still release b. If t stops
-// streaming first, waitAndQueue returns nil without queueing anything.
+// waitAndQueue blocks until there's space in the send queue, then queues b. If
+// t stops streaming first, waitAndQueue returns nil without queueing anything.
 func (u *Upload) waitAndQueue(ctx context.Context, t *target, b *buffer) error {
 	for u.stateOf(t) == streaming {
 		switch t.sess.queueData(t, b) {

@@ -65,8 +65,7 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	begun := false
 	for {
 		// Like io.ReadFull, readFrom returns ErrUnexpectedEOF if the end of the
-		// content only partly fills b. src verifies checksums as it's read, and
-		// returns ErrDamaged on a mismatch.
+		// content only partly fills b.
 		n, err := b.readFrom(src)
 		isLast := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 		if err != nil && !isLast {
@@ -74,7 +73,6 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 		}
 
 		if isLast && !begun {
-			// seal puts the frame's header in front of the data that's already in b.
 			b.seal(frame{kind: kindPut, id: c.ID, sum: c.Sum, notAfter: c.NotAfter})
 			return r.writeCounted(conn, b.frame())
 		}

@@ -22,10 +22,9 @@ import (
 // ones. A reader goroutine dispatches the peer's responses to the waiting
 // uploads.
 //
-// Each upload is represented here by a target, its state for this peer. mu also
-// guards the targets' queuedBytes and isWaitingForSpace. Targets never move to
-// another session, so the queue accounting needn't be accurate once this one
-// has ended.
+// mu also guards the targets' queuedBytes and isWaitingForSpace. Targets never
+// move to another session, so the queue accounting needn't be accurate once
+// this one has ended.
 type session struct {
 	link         *peerLink
 	conn         net.Conn
@@ -211,10 +210,9 @@ func (s *session) wakeAfterWrite(t *target) {
 // whether it's now marked as slow. The mark lasts until a write leaves the
 // queue at most half full.
 //
-// An upload only waits for a peer it doesn't need for a short grace period, and
-// sets graceExhausted once that has run out. Other uploads that don't need a
-// slow peer drop it without waiting. Otherwise a frozen peer would delay every
-// message by a full grace period.
+// An upload sets graceExhausted once its grace period has run out. Other
+// uploads that don't need a slow peer drop it without waiting. Otherwise a
+// frozen peer would delay every message by a full grace period.
 func (s *session) markOrCheckSlow(graceExhausted bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,9 +9,7 @@ import (
 
 // Uploads normally go only to the members of this member's shard. If too few of
 // them are available, members outside the shard act as stand-ins, so that mail
-// can still be accepted with the usual redundancy. This file chooses them. An
-// upload tracks each peer as a target, and targets outside the shard are
-// "spare" until they're chosen.
+// can still be accepted with the usual redundancy. This file chooses them.
 //
 // Stand-ins are first chosen when the upload sends its first frame, so that
 // they receive the content while the client is still sending. If a peer drops
@@ -32,11 +30,10 @@ const (
 )
 
 // chooseStandIns returns the spare targets that the upload must add.
-// Config.NeedsNoStandIn decides whether a set of voters is sufficient. Normally
-// there must be enough of them, and one must be able to take over the message
-// if this member fails. If no choice is sufficient, chooseStandIns returns all
-// the candidates. Repeated calls give the same result until a connection or a
-// target changes state. u.mu must be held.
+// Config.NeedsNoStandIn decides whether a set of voters is sufficient. If no
+// choice is sufficient, chooseStandIns returns all the candidates. Repeated
+// calls give the same result until a connection or a target changes state. u.mu
+// must be held.
 func (u *Upload) chooseStandIns() (chosen []*target) {
 	if !slices.ContainsFunc(u.targets, (*target).isSpare) {
 		return nil

@@ -23,8 +23,8 @@ import (
 // NACK.
 //
 // Create an Upload with Replica.Begin, and finish it with Close or Abort. Until
-// the local copy is committed or discarded, the Upload holds the claim, an
-// exclusive lock on writing this content to the local disk.
+// the local copy is committed or discarded, the Upload holds the claim on the
+// content.
 //
 // Write, Close and Abort must be called from a single goroutine. Holders is
 // safe to call from any goroutine.
@@ -212,8 +212,7 @@ func (u *Upload) discard() {
 }
 
 // sendBuffer writes the buffered data to the local disk and queues it for the
-// peers as a DATA frame, preceded by BEGIN if it's the first. If a peer's queue
-// is full, offerToPeers (offer.go) either waits or drops the peer.
+// peers as a DATA frame, preceded by BEGIN if it's the first.
 func (u *Upload) sendBuffer(ctx context.Context) error {
 	b := u.buf
 	u.buf = nil
@@ -226,7 +225,6 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 		u.joinSessions()
 		u.broadcastControl(frame{kind: kindBegin, id: u.id})
 	}
-	// Put the frame's header in front of the data.
 	b.seal(frame{kind: kindData, id: u.id})
 	return u.offerToPeers(ctx, b)
 }
