@@ -33,9 +33,7 @@ var errDSNGeneration = errors.New("cannot generate DSN")
 // refers to it. If addBounce returns an error, the caller must defer the failed
 // recipients instead.
 func (d *Deliverer) addBounce(j *Job, report *mail.AttemptResult, now mail.Time) (err error) {
-	// Don't bounce if there's no sender to notify (NullSender, which means an
-	// empty ReversePath), or if we're only redelivering the message after a
-	// failover or restore (SuppressDSN).
+	// Don't bounce if there's no sender to notify, or for a resubmission.
 	if j.NullSender || j.SuppressDSN || j.ReversePath == "" {
 		return nil
 	}

@@ -47,8 +47,7 @@ type Job struct {
 	// transaction, or zero if there is none.
 	MaxRecipients int
 
-	// The remaining fields are only set for resubmissions, which redeliver a
-	// message that a mailbox database may have lost in a failover or restore.
+	// The remaining fields are only set for resubmissions.
 	ResubmitRequest uint64    // number of the resubmit request; zero for ordinary deliveries
 	RequestedAt     mail.Time // when the request was created
 	AllowDuplicates bool      // store the message even if the mailbox already has it
@@ -159,9 +158,8 @@ func (j *Job) OriginalIDAndTime() (mail.ID, mail.Time) {
 }
 
 // AddedHeader returns the headers to prepend to the content on delivery:
-// Received, the stamp and j.Header. The stamp is an X-Mailraft-Id header that's
-// only added for mailbox databases. It contains the queue ID, so that the
-// message can be found in the mailbox later.
+// Received, the stamp and j.Header. The stamp is only added for mailbox
+// databases, so that the message can be found in the mailbox later.
 func (j *Job) AddedHeader() []byte {
 	id, at := j.OriginalIDAndTime()
 	fields := j.Trace.Received(id, at, j.EnvelopeRecipients)

@@ -58,10 +58,9 @@ func mxRetryDelay(delays []time.Duration, attempts int, id mail.ID) time.Duratio
 	return jitter(delay, id[:], attempts)
 }
 
-// quickUncertainAttempts is the number of attempts one of our mailbox servers
-// gets before uncertainRetryDelay applies. An attempt is uncertain if we sent
-// the whole message but got no clear reply. Early on, that probably just means
-// that the server restarted, and its users are waiting for their mail.
+// quickUncertainAttempts is the number of attempts one of our mailbox servers gets
+// before uncertainRetryDelay applies. Early on, an uncertain attempt probably just
+// means that the server restarted, and its users are waiting for their mail.
 const quickUncertainAttempts = 3
 
 // uncertainRetryDelay returns the minimum retry delay for a message that the

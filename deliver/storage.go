@@ -14,10 +14,10 @@ import (
 
 // A mailbox server can pass every connection check and still be unable to store
 // mail, for example because its disk is full. Only real deliveries reveal this.
-// This file collects such evidence ("signs") for each database copy, that is,
-// each server's replica of a mailbox database. Members report their signs to
-// the leader. If they show failures, it asks for test messages (SendTest),
-// which decide whether the database should fail over to another copy.
+// This file collects such evidence ("signs") for each database copy. Members
+// report their signs to the leader. If they show failures, it asks for test
+// messages (SendTest), which decide whether the database should fail over to
+// another copy.
 
 const (
 	hangThreshold   = 10 * time.Second // a mailbox delivery that takes longer counts as a failure
@@ -135,8 +135,7 @@ const testMessage = "From: mailraft <postmaster@%[1]s>\r\nTo: <%[2]s>\r\nDate: %
 func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) RecipientResult {
 	now := d.Now()
 	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.HeaderDate(), rand.Text())
-	// The transport calls BeginFinalStep before the final step, and stops if it
-	// returns an error. For a test message, only ctx can stop it.
+	// Only ctx can stop a test message from taking its final step.
 	a := &Attempt{IsTest: true, BeginFinalStep: ctx.Err}
 	a.Job = Job{
 		ID:          mail.NewID(now, 0 /* index */, int(d.Self)),

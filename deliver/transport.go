@@ -44,7 +44,10 @@ type Attempt struct {
 
 // RecipientResult is the result of an attempt for one recipient. Reply
 // determines whether the recipient is delivered, deferred or failed. The other
-// fields carry information that a reply code can't.
+// fields carry information that a reply code can't. Remote is empty if we
+// didn't reach a server. InternalError covers failures such as a panic or
+// content that no member has intact, and counts as a fault. Unreadable alone
+// doesn't, so it can't get the message suspended.
 type RecipientResult struct {
 	Reply            mail.Reply // zero if the recipient wasn't attempted
 	Remote           string     // the server (with its address) or Maildir that replied

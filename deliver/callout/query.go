@@ -13,10 +13,6 @@ import (
 
 // This file queries a mailbox server about a single recipient and caches the
 // result.
-//
-// A query embeds a Recipient, which holds the Address to check, the Server to
-// ask, and a copy of the recipient's replicated Record from before the query
-// started. wasAccepted reports whether that Record has an acceptance.
 
 // query is a pending or completed check of one recipient. Concurrent requests
 // for the same recipient share a query.
@@ -90,7 +86,6 @@ func (q *query) isFresh(r *Recipient, maxAge time.Duration) bool {
 	case q.rejectionConfirmed && q.wasSlow: // we had already replied 450, so keep the rejection for the client's retry
 		ttl = existsTTL
 	}
-	// Record.Forgotten is when an administrator last flushed this recipient's results.
 	stillApplies := q.Server == r.Server && q.Record.Forgotten == r.Record.Forgotten
 	return stillApplies && time.Since(q.finishedAt) < min(ttl, maxAge)
 }
@@ -259,8 +254,6 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 //     server accepted in its domain, within existsTTL, rather than risk
 //     confirming the rejection of a valid user.
 func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) result {
-	// These are other recipients that this server has accepted, preferably from
-	// the same domain.
 	controls := v.ControlRecipients(q.Recipient, maxControlRecipients)
 	controls = slices.DeleteFunc(controls, func(a mail.Address) bool { return isPostmaster(a.String()) })
 	v.mu.Lock()

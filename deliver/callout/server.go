@@ -14,12 +14,6 @@ import (
 // untrusted clients can trigger any number of them. It also detects servers
 // whose replies are useless, so that the status can tell the administrator what
 // to fix.
-//
-// There are two kinds of server (see Recipient.MustVerify). Servers for our own
-// mailbox databases, and for domains with recipient verification enabled, have
-// to give conclusive replies, because mail is deferred until they do. Other
-// next hops (servers that we relay mail to) are only queried to confirm a
-// rejected delivery, and may not support callouts at all.
 
 const (
 	maxConcurrentQueries = 16               // per server; Exchange allows 20 connections per host

@@ -27,14 +27,13 @@ type ProbingTransport interface {
 	deliver.Prober
 }
 
-// minRejectionPeriod is how long a next hop (a server in another mail system)
-// with inconclusive callouts has to keep rejecting a message before we bounce
-// it. The first retries come within seconds, but a user database can be down
-// for much longer.
+// minRejectionPeriod is how long a next hop with inconclusive callouts has to
+// keep rejecting a message before we bounce it. The first retries come within
+// seconds, but a user database can be down for much longer.
 const minRejectionPeriod = time.Hour
 
-// Deliver implements deliver.Transport. Replies to our own test messages, which
-// check whether a server can store mail, are passed on unchanged.
+// Deliver implements deliver.Transport. Replies to our own test messages are
+// passed on unchanged.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	results := t.ProbingTransport.Deliver(ctx, a)
 	if a.IsTest || a.Destination.IsMX() {
@@ -70,8 +69,7 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 }
 
 // newRecipient returns a Recipient for a.Recipients[i], without looking up its
-// record in the replicated state. The destination has a Database if it's one of
-// our own mailbox servers, which must support callouts.
+// record in the replicated state.
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
 	return Recipient{
@@ -120,9 +118,8 @@ func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 //
 // The message bounces in three cases:
 //
-//  1. The result is missing, meaning that q has confirmed the rejection, and
-//     the replicated state has no record of the server accepting the recipient
-//     (wasAccepted).
+//  1. The result is missing (a confirmed rejection), and the replicated state
+//     has no record of the server accepting the recipient (wasAccepted).
 //  2. The server rejects the message but accepts its recipient in a callout,
 //     for the second time in a row.
 //  3. The server may not support callouts at all, q is inconclusive, there's no

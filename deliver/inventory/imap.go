@@ -21,9 +21,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file fetches a mailbox's inventory over IMAP. It logs in as a master
-// user, opens each folder read-only, and fetches the stamp (the header
-// containing the queue ID) of each recent message.
+// This file fetches a mailbox's inventory over IMAP. It logs in as a master user,
+// opens each folder read-only, and fetches the stamp of each recent message.
 
 // An Inventory lists a mailbox's recent messages.
 type Inventory struct {

@@ -12,11 +12,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A Reader fetches mailbox inventories while keeping IMAP sessions to a
-// minimum. It caches inventories for Transport, because a resubmit request,
-// which redelivers recent mail after a failover, usually includes many messages
-// for the same mailbox. It also tracks failing servers and mailboxes, so that
-// deliveries don't each have to wait for a timeout.
+// A Reader fetches mailbox inventories while keeping IMAP sessions to a minimum.
+// It caches inventories for Transport, because a resubmit request usually includes
+// many messages for the same mailbox. It also tracks failing servers and
+// mailboxes, so that deliveries don't each have to wait for a timeout.
 //
 // Login must be set before first use. A Reader is safe for concurrent use.
 type Reader struct {
@@ -170,8 +169,7 @@ func (r *Reader) Failure(addr string) error {
 }
 
 // cacheKey identifies the inventory shared by one resubmit request's messages
-// for a mailbox. The activation number changes whenever the database fails over
-// or is restored. Each new request or activation needs a fresh inventory,
+// for a mailbox. Each new request or activation needs a fresh inventory,
 // because the mailbox may have lost mail in the meantime.
 type cacheKey struct {
 	addr, mailbox       string

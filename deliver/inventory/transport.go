@@ -13,9 +13,8 @@ import (
 // contains the message.
 //
 // It checks the mailbox only if the destination has an IMAP address and a
-// duplicate is likely. That means either a resubmission (resending mail that
-// may have been lost in a failover) or an in-doubt delivery (one whose previous
-// attempt got no clear reply). There are three outcomes:
+// duplicate is likely. That means either a resubmission or an in-doubt delivery
+// (Recipient.InDoubt). There are three outcomes:
 //
 //   - If the message is found, the recipient is reported as delivered and
 //     nothing is sent.
@@ -132,7 +131,6 @@ func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliv
 		return deliver.RecipientResult{Reply: *reply, Remote: addr, Duplicate: true}
 	case err != nil && mayWait:
 		reply := mail.Replyf(451, "4.4.3", "cannot check the mailbox for duplicates, will deliver anyway after %s: %v", sendAt, err)
-		// Postponed means that the deferral is ours, not the server's.
 		return deliver.RecipientResult{Reply: *reply, Remote: addr, Postponed: true}
 	}
 	return deliver.RecipientResult{ConfirmedMissing: err == nil && inventory.Unreadable == nil}

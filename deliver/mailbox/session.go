@@ -113,10 +113,9 @@ func (s *session) endTransaction() {
 // beginMessage registers a new message with the server and returns its
 // envelope. ok is false if the session has ended or the server is closing.
 //
-// Server.addMessage adds two to the wait group server.pending, which
-// Server.Close waits for. LMTPData releases one when it's done storing the
-// message, and endTransaction releases the other once the replies have been
-// sent.
+// Server.addMessage adds two to server.pending. LMTPData releases one when it's
+// done storing the message, and endTransaction releases the other once the
+// replies have been sent.
 func (s *session) beginMessage() (reversePath string, recipients []recipient, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,14 +145,12 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	}
 	defer content.Close()
 
-	// The stamp is the header that members add with the message's queue ID. If
-	// it has an ID and Repeated is set, the store searches the mailbox for that
-	// ID and skips the message if it's already there.
+	// If the stamp has an ID and Repeated is set, the store searches the mailbox
+	// for that ID and skips the message if it's already there.
 	//
 	// Any message may have been sent before, so we normally set Repeated
-	// ourselves. The exception is a resubmission (mail redelivered after a
-	// failover or restore). Members mark those as repeated unless the operator
-	// asked for duplicates, so we leave the flag as it is.
+	// ourselves. The exception is a resubmission. Members mark those as repeated
+	// unless the operator asked for duplicates, so we leave the flag as it is.
 	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // zero if there's none
 	stamp.Repeated = stamp.Repeated || !mail.IsResubmission(io.NewSectionReader(content, 0, size))
 
@@ -220,8 +217,6 @@ func (s *session) deliverTo(to recipient, stamp mail.Stamp, reversePath string, 
 
 	log := s.server.opts.Logger.With("to", to.addr.String(), "from", reversePath)
 	if err != nil {
-		// Reply maps a file system error to a temporary failure. The ignored
-		// result says whether other mailboxes are affected too.
 		reply, _ := s.server.store.Reply(err)
 		log.Warn("message deferred", "reply", reply.String())
 		return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)

@@ -15,9 +15,8 @@ import (
 
 // This file searches a mailbox for a message, so that repeating a delivery
 // doesn't create a duplicate. We look for the queue ID in each filename, and
-// fall back to the stamp, a header containing the queue ID that's added on
-// delivery. There's no separate index, because it could disagree with the
-// mailbox after a restore.
+// fall back to the stamp. There's no separate index, because it could disagree
+// with the mailbox after a restore.
 
 // maxClockSkew is how far behind the mailbox server's clock may be.
 const maxClockSkew = time.Hour

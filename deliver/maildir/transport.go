@@ -59,7 +59,6 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 
 		id := canonicalAddress(to)
 		if _, done := byMailbox[id]; !done {
-			// MayBeDuplicate means that an earlier delivery can't be ruled out.
 			skipDuplicate := r.MayBeDuplicate && !a.AllowDuplicates
 			byMailbox[id] = s.deliverTo(to, skipDuplicate, a, header, content)
 		}
@@ -71,9 +70,8 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 // deliverTo stores the message in one mailbox. If skipDuplicate is set, it
 // first checks whether the message is already there.
 //
-// Just before the message becomes visible, a.BeginFinalStep checks that this
-// member is still allowed to deliver it. If not, deliverTo returns a zero
-// result.
+// deliverTo returns a zero result if a.BeginFinalStep fails just before the
+// message would become visible.
 func (s *Store) deliverTo(
 	to mail.Address, skipDuplicate bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
 ) deliver.RecipientResult {
@@ -107,7 +105,6 @@ func (s *Store) deliverTo(
 	case denied != nil && errors.Is(err, denied):
 		return deliver.RecipientResult{}
 	default:
-		// Down means that the failure affects every mailbox in the store.
 		result.Reply, result.Down = s.Reply(err)
 	}
 	return result

@@ -23,7 +23,7 @@ import (
 //   - If a rejection may be due to an earlier message on the connection, we
 //     retry on a new connection.
 //   - If the reply to the final dot is missing or ambiguous, the recipients are
-//     marked Uncertain (possibly delivered) and retried later.
+//     marked Uncertain and retried later.
 //   - If a reply is unsolicited, or is neither the expected one nor a
 //     rejection, the replies are out of sync with our commands (isOutOfSync).
 //     We then disregard every rejection in the transaction.
@@ -47,8 +47,7 @@ type delivery struct {
 	recipientAddrs []string
 	needsUTF8      bool                      // the message or an address requires SMTPUTF8
 	results        []deliver.RecipientResult // one per recipient; Reply.Code is 0 while pending
-	// vetoed is set if Attempt.BeginFinalStep told us to stop, for example
-	// because this member's lease lapsed.
+	// vetoed is set if Attempt.BeginFinalStep told us to stop.
 	vetoed         bool
 	serversReached int        // number of servers we've had a session with
 	peer           netip.Addr // IP address of the last server that accepted a connection
@@ -97,7 +96,7 @@ func (d *delivery) transact() (reusable bool, err error) {
 	commands := d.newCommands(chosen)
 	// With pipelining, this sends all the commands and reads their replies, and
 	// runCommand below just returns each stored result. Without it, this does
-	// nothing. It returns false if pipelining was tried and failed.
+	// nothing.
 	if !d.tryPipelining(commands) {
 		return false, errNeedNewConnection
 	}

@@ -117,8 +117,8 @@ func (s *session) checkUTF8Support(address string) *mail.Reply {
 	return mail.Replyf(550, "5.6.7", "%s does not support addresses such as %s (SMTPUTF8)", s.serverName, address)
 }
 
-// messageSize returns the message's size in bytes, including the overlay (our
-// edits to the stored header) and the fields that we prepend (d.header).
+// messageSize returns the message's size in bytes, including the overlay and
+// the fields that we prepend (d.header).
 func (d *delivery) messageSize() int64 {
 	return d.attempt.Overlay.Size(d.attempt.Content.Size) + int64(len(d.header))
 }
@@ -183,8 +183,8 @@ func (d *delivery) mailParameters() (text string) {
 
 // rcptParameters returns the DSN parameters for recipient i, each preceded by a
 // space. We normally pass on what the sender requested (RFC 3461 §5.2.1).
-// Resubmitted (redelivered) mail has SuppressDSN set and gets NOTIFY=NEVER,
-// because the sender was notified the first time.
+// Resubmitted mail has SuppressDSN set and gets NOTIFY=NEVER, because the
+// sender was notified the first time.
 func (d *delivery) rcptParameters(i int) (text string) {
 	if !d.usesDSN() {
 		return ""

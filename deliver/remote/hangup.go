@@ -36,8 +36,8 @@ func (d *delivery) isRecipientFailure(err error) bool {
 }
 
 // deferLastRecipient defers the recipient that the server hung up on. If others
-// are still pending (their reply code is 0), it returns errNeedNewConnection so
-// that they're retried on a new connection.
+// are still pending, it returns errNeedNewConnection so that they're retried on
+// a new connection.
 func (d *delivery) deferLastRecipient(err error) error {
 	r := mail.Replyf(451, "4.2.0", "connection to %s lost while processing this recipient: %v", d.serverName, err)
 	d.setResult(d.sentIndexes[len(d.sentIndexes)-1], deliver.RecipientResult{Reply: *r, Remote: d.serverName})

@@ -14,18 +14,10 @@ import (
 )
 
 // This file handles external destinations with several addresses: domains with
-// MX records, and next hops (configured relay hosts) whose names resolve to
-// multiple IPs. We move on to the next server not only if one is unreachable,
-// but also if it defers recipients, since a server with a full disk or a broken
-// filter still sends a normal greeting.
-//
-// The choice depends on these parts of a deliver.RecipientResult:
-//
-//   - Reply.Code is 0 while the recipient is pending.
-//   - Down means that the server is unusable for all mail.
-//   - Busy means that a connection limit was hit: the server's if Down is also
-//     set, and otherwise our own.
-//   - Uncertain means that the server may have accepted the message.
+// MX records, and next hops whose names resolve to multiple IPs. We move on to
+// the next server not only if one is unreachable, but also if it defers
+// recipients, since a server with a full disk or a broken filter still sends a
+// normal greeting.
 
 // Limits per delivery attempt.
 const (
@@ -83,9 +75,7 @@ func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to
 // which only delivers to pending ones. Afterward, each keeps the higher ranked
 // of its old and new results (see rankResult).
 //
-// The exception is when d.vetoed is set, meaning that this member may no longer
-// deliver the message. Pending results must then stay empty, which stands for
-// "not attempted".
+// The exception is when d.vetoed is set. Pending results must then stay empty.
 func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(target)) {
 	for _, to := range targets[:min(len(targets), maxAddressesTried)] {
 		if !d.mayTryAnother(ctx) {

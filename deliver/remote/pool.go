@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// This file pools idle sessions by target (a server and its settings), so that
-// the next message can skip the greeting, TLS handshake and login. Each idle
-// session has a timer that closes it. To avoid racing with that timer, a caller
-// may only use a session if it succeeds in stopping the timer.
+// This file pools idle sessions by target, so that the next message can skip
+// the greeting, TLS handshake and login. Each idle session has a timer that
+// closes it. To avoid racing with that timer, a caller may only use a session
+// if it succeeds in stopping the timer.
 //
 // An idle session's connection is read in the background, in case the server
 // hangs up or sends something. The session's wakeOrClose method stops that

@@ -26,8 +26,6 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	}
 	to.isProbe = true
 	// isProbe keeps these sessions apart from delivery sessions in the pool.
-	// wakeOrClose fails, and closes s, if the server hung up or sent anything
-	// while it was idle.
 	s := t.takeIdle(to)
 	if s == nil || !s.wakeOrClose() || !s.recheckOrClose(ctx) {
 		// The last argument requests STARTTLS.

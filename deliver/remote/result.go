@@ -12,7 +12,7 @@ import (
 )
 
 // This file turns a server's replies, and connection failures, into results for
-// a delivery's recipients. The transaction itself is in delivery.go.
+// a delivery's recipients.
 
 // statusUnreachable is the enhanced status code for a failure to connect or to
 // exchange greetings.
@@ -32,7 +32,7 @@ func (d *delivery) setResult(i int, result deliver.RecipientResult) {
 }
 
 // failPending sets the reply r for every recipient that doesn't have one yet.
-// down means that the server is unusable for all mail, not just this message.
+// down sets RecipientResult.Down.
 func (d *delivery) failPending(r mail.Reply, down bool) {
 	d.hasMoreRecipients = false
 	result := deliver.RecipientResult{Reply: r, Down: down}
@@ -93,10 +93,9 @@ func (d *delivery) failTransaction(err error) (reusable bool) {
 	return !r.Temporary() // after a 4xx, the server may not take more mail on this connection
 }
 
-// isMailboxServer reports whether the destination is one of our mailbox
-// servers. Only those are marked Down (unusable for all mail) after a failed
-// transaction. Other mail systems may reply 421 or hang up on one sender while
-// still accepting mail from others.
+// isMailboxServer reports whether the destination is one of our mailbox servers.
+// Only those are marked Down after a failed transaction. Other mail systems may
+// reply 421 or hang up on one sender while still accepting mail from others.
 func (d *delivery) isMailboxServer() bool { return d.attempt.Destination.Database != "" }
 
 func (d *delivery) failUnreadable(err error) {
@@ -142,8 +141,7 @@ func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
 }
 
 // rejectedResult returns the result for a recipient that the server rejected
-// with r. softenRejection makes some permanent rejections temporary, such as a
-// full disk on a configured server (but not on an MX host).
+// with r. softenRejection makes some permanent rejections temporary.
 func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
 	if requiresAuthOrTLS(r) {
 		const text = "%s requires authentication or TLS; update the settings for its address: %s"

@@ -69,9 +69,7 @@ func peerOf(c net.Conn) netip.Addr {
 // fails.
 func (t *Transport) openSession(ctx context.Context, to target) (*session, error) {
 	policy := to.settings.Policy()
-	// Try STARTTLS unless TLS is disabled or implicit (negotiated before the
-	// greeting). Policies are ordered from weakest to strongest, and TLSMay is
-	// the opportunistic one.
+	// Try STARTTLS unless TLS is disabled or implicit.
 	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.settings.ImplicitTLS())
 	if errors.Is(err, errStartTLS) && policy == directory.TLSMay {
 		reason := err

@@ -35,9 +35,8 @@ type Transport struct {
 
 	// Dial opens a connection. If nil, we use a net.Dialer bound to Source.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// LookupIP resolves a next hop (a configured relay host), like
-	// net.Resolver.LookupNetIP, so that we can try its other addresses if one
-	// defers the mail. If nil, we don't try them.
+	// LookupIP resolves a next hop, like net.Resolver.LookupNetIP, so that we can
+	// try its other addresses if one defers the mail. If nil, we don't try them.
 	LookupIP func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	// Hop returns the TLS, login and limit settings for an address. If nil, the
 	// defaults apply.
@@ -51,7 +50,6 @@ type Transport struct {
 	idle map[target][]*session // most recently used last
 	// closed stops sessions from being returned to the pool.
 	closed bool
-	// hosts holds a connection limit and a circuit breaker for each MX host.
 	hosts  hostTable
 	limits recipientLimits // recipients per transaction, by server
 	// pipelineSuspensions marks servers for which pipelining is temporarily
@@ -89,8 +87,6 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		limits:              &t.limits,
 		pipelineSuspensions: &t.pipelineSuspensions,
 	}
-	// If a mailbox server hangs up on a recipient, trying a known good one (the
-	// control recipient) tells a broken account from a broken server.
 	d.respondsForOthers = func(suspect string) bool { return t.checkControlRecipient(ctx, a.Destination.Addr, suspect) }
 
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
@@ -104,7 +100,6 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		return d.results
 	}
 	// Reject malformed addresses, and stop if no recipients are left.
-	// KeepDetail sends user+detail@domain rather than user@domain.
 	if !d.encodeAddresses(to.settings.KeepDetail) {
 		return d.results
 	}
@@ -139,15 +134,12 @@ var errNeedNewConnection = errors.New("the connection cannot be used for another
 // one, and opens new ones as needed for the remaining recipients.
 func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	defer func() {
-		// serversReached limits how many of a destination's servers we try (see
-		// mx.go). d.session is nil if we couldn't open a session with this one.
+		// d.session is nil if we couldn't open a session with this one.
 		if d.session != nil {
 			d.serversReached++
 		}
 	}()
 
-	// An idle session is unusable if the server hung up or sent anything in the
-	// meantime.
 	s := t.takeIdle(to)
 	if s != nil && s.wakeOrClose() && !errors.Is(t.useSession(ctx, d, s), errNeedNewConnection) {
 		return
@@ -177,10 +169,6 @@ func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) err
 	stop := s.closeOnCancel(ctx)
 	defer stop()
 	d.session, d.peer = s, peerOf(s.conn)
-	// Each call runs one transaction, and sets d.hasMoreRecipients if some
-	// recipients didn't fit. If the server rejects recipients in a large
-	// transaction, the fallback is to retry them in smaller ones on a new
-	// connection.
 	reusable, err := d.transactWithFallback()
 	for reusable && d.hasMoreRecipients {
 		if t.atMessageLimit(s) {

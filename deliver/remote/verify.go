@@ -18,8 +18,6 @@ func (t *Transport) VerifyRecipient(ctx context.Context, addr, recipient string)
 	if err != nil {
 		return r, err
 	}
-	// Prefer a pooled session. wakeOrClose returns false if the server hung up
-	// or sent anything while it was idle.
 	if s := t.takeIdle(to); s != nil && s.wakeOrClose() {
 		if r, err := t.verifyOnSession(ctx, s, recipient); err == nil && !mayBeDueToReuse(r) {
 			return r, nil
