@@ -60,9 +60,8 @@ const (
 var mechanisms = []string{sasl.Plain, sasl.Login}
 
 // newSASLServer starts a SASL exchange. If it succeeds, the connection is
-// marked as a known client, meaning one of our own users or servers. A flood of
-// untrusted clients then can't evict it, unless known clients hold more
-// connection slots than are reserved for them.
+// marked as a known client. A flood of untrusted clients then can't evict it,
+// unless known clients hold more connection slots than are reserved for them.
 func (s *Server) newSASLServer(c *wire.Conn, mechanism string) sasl.Server {
 	cl := clientOf(c)
 	cl.authMechanism = mechanism
@@ -119,11 +118,9 @@ func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 //     doesn't reveal whether the user exists. After maxSessionAuthFailures of
 //     these, the reply also closes the connection.
 func (s *Server) authenticate(cl *client, name, password string) error {
-	// Failures are counted both per client (an IPv4 address or IPv6 /64) and
-	// for the surrounding network (a /24 or /48). A user who recently logged in
-	// from this address is counted separately, so that others' guesses can't
-	// lock them out. Login.Network and Login.Known likewise let Users keep
-	// those guesses from delaying other logins.
+	// A user who recently logged in from this address is counted separately, so
+	// that others' guesses can't lock them out. Login.Network and Login.Known
+	// likewise let Users keep those guesses from delaying other logins.
 	network := surroundingNetwork(cl.ip)
 	attempt, ok := s.authThrottle.startAttempt(cl.limitKey.String(), network.String(), name, time.Now())
 	if !ok {
@@ -154,8 +151,7 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 		return reply.AuthUnavailable.Reply()
 	}
 
-	// The credentials are wrong. startAttempt has already counted the failure,
-	// and chosen a delayFactor that grows with the number of recent failures.
+	// The credentials are wrong. startAttempt has already counted the failure.
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.sessionID, "remote", cl.ipText, "user", mail.CleanText(name, maxNameLength))
 	await.Sleep(s.ctx, time.Duration(attempt.delayFactor)*s.cfg.AuthFailureDelay)

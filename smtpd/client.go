@@ -56,9 +56,8 @@ func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	return nil
 }
 
-// connectionClosed releases a connection's slot (its share of
-// Limits.MaxSessions) and updates the connection counts. It's called once for
-// each accepted connection.
+// connectionClosed releases a connection's slot and updates the connection
+// counts. It's called once for each accepted connection.
 func (s *Server) connectionClosed(c *wire.Conn) {
 	c.Slot.Release()
 	cl := clientOf(c)

@@ -43,8 +43,6 @@ func (s *session) filterMail(tx *transaction) error {
 	if s.filter == nil {
 		s.filter = s.startFilters()
 	}
-	// Omit lists the header fields that we strip from the message, such as Bcc
-	// in mail from our own users.
 	return s.filter.Mail(milter.Sender{
 		Helo:          mail.CleanText(s.helo(), maxNameLength),
 		TLS:           s.conn.TLS(),

@@ -22,8 +22,7 @@ func newHandshakeLog() handshakeLog {
 	}
 }
 
-// allow reports whether to log a failure from the client identified by
-// limitKey, which is its IPv4 address or IPv6 /64.
+// allow reports whether to log a failure from the client identified by limitKey.
 func (l handshakeLog) allow(limitKey netip.Prefix, now time.Time) bool {
 	// Limiters count by prefix, so the global one uses the zero prefix for everyone.
 	return l.perClient.Allow(limitKey, now) && l.all.Allow(netip.Prefix{}, now)

@@ -20,9 +20,8 @@ const maxFieldLength = 998
 //   - extracts Message-ID, Date and Subject, so the queue can be listed and
 //     searched without reading message content
 //   - counts Received fields to detect mail loops
-//   - works out which header fields to add or remove. The content is stored as
-//     it arrives and never modified, so these changes are saved separately as
-//     an overlay, and applied whenever the message is read.
+//   - works out which header fields to add or remove. These changes are saved
+//     as an overlay.
 type headerParser struct {
 	fields   mail.Fields
 	hops     int                    // number of Received fields

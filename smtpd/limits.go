@@ -89,10 +89,9 @@ func networkOf(a netip.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
 	return netip.PrefixFrom(a, bitsIPv4).Masked()
 }
 
-// isKnown reports whether a client counts as known, and so may use the
-// connection slots reserved for our own users and servers. That's true for
-// exempt networks, relay networks, and any client of a submission or internal
-// listener.
+// isKnown reports whether a client may use the reserved connection slots.
+// That's true for exempt networks, relay networks, and any client of a
+// submission or internal listener.
 //
 // It's safe to include those listeners' clients before they authenticate,
 // because a client that isn't sending mail can always be evicted to free its

@@ -106,8 +106,7 @@ func parseChoice[T ~int](v *T, text []byte, names []string, want string) error {
 // it has logged in, has an authorized TLS certificate, or is in RelayNetworks.
 //
 // For a certificate, mayRelay has two side effects. It saves the client's name
-// in cl.certName, and marks the connection as a known client, which moves it to
-// the connection slots reserved for our own users and servers.
+// in cl.certName, and marks the connection as a known client.
 func (cl *client) mayRelay(c *wire.Conn) bool {
 	if cl.user != nil {
 		return true
@@ -147,11 +146,6 @@ func (s *Server) Serve(l net.Listener, port Listener) error {
 
 // wireConfig translates a listener's policy and the server's limits into a
 // wire.Config. local is the listening address, for logs.
-//
-// For each connection, package wire calls Admit when it's accepted, Identify
-// once the real client address is available, Greet just before the greeting,
-// and Closed at the end. MayForward decides who may use XFORWARD, with which an
-// upstream mail server passes on details of the original client.
 func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
 	limits := &s.cfg.Limits
 	cfg := wire.Config{

@@ -58,10 +58,9 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, err
 	}
 
-	// An inspector collects the header's fields as the message passes through
-	// it. Filters can modify the message, so if there are any, it passes
-	// through two: one as it arrives and one as it's stored. Otherwise,
-	// arriving and stored are the same inspector.
+	// Filters can modify the message, so if there are any, it passes through two
+	// inspectors: one as it arrives and one as it's stored. Otherwise, arriving
+	// and stored are the same inspector.
 	//
 	//	without filters: client -> stored -> upload
 	//	with filters:    client -> arriving -> filters -> stored -> upload
@@ -92,8 +91,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, fmt.Errorf("apply mail filter changes to the envelope: %w", err)
 	}
 	if verdict.Discarded != "" || !hasRecipients {
-		// verdict.Discarded names the filter that discarded the message. Use
-		// the client's original envelope, since the filters may have removed
+		// Use the client's original envelope, since the filters may have removed
 		// every recipient.
 		by := cmp.Or(verdict.Discarded, "all recipients removed")
 		return s.discardMessage(s.tx.copyEnvelope(), arriving.fields, by, m.Size()), nil
@@ -109,9 +107,8 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		addedFields = nil // filter.End added them to the content
 	}
 
-	// Uploaded content is never modified. The header fields to add, and those
-	// to strip, such as Return-Path, go in an overlay, which is applied
-	// whenever the message is read.
+	// Uploaded content is never modified. The header fields to add and strip go
+	// in an overlay.
 	submission.Fields = stored.fields
 	submission.Overlay = stored.overlay(strings.Join(addedFields, ""))
 	dropUnusedExtensions(&submission.Envelope, stored.header8Bit, stored.message8Bit)

@@ -13,8 +13,7 @@ import (
 )
 
 // session implements go-smtp's Session interface for one client. It validates
-// MAIL and RCPT commands and builds the envelope. See receive.go for what
-// happens at DATA.
+// MAIL and RCPT commands and builds the envelope.
 //
 // go-smtp creates the session at the first EHLO or HELO, and calls it from a
 // single goroutine.
@@ -164,8 +163,6 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 	}
 
 	path := addr.String()
-	// accountAllowsSender checks the user's account, and directoryAllowsSender
-	// checks the user's aliases in the recipient directory.
 	isRestricted := cl.user != nil && cl.listener.SenderCheck
 	if isRestricted && !accountAllowsSender(cl.user, path, s.cfg.DefaultDomain) && !s.directoryAllowsSender(cl.user, addr) {
 		return "", reply.SenderDenied.Reply()
@@ -176,8 +173,6 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 // Rcpt implements smtp.Session.
 func (s *session) Rcpt(to string, opts *smtp.RcptOptions) error {
 	err := s.acceptRecipient(to, opts)
-	// If the client seems to be guessing addresses, delay the reply, or replace
-	// it with one that closes the connection.
 	if err = s.srv.tarpitRecipient(s.conn, s.client, len(s.tx.accepted), err); err != nil {
 		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}

@@ -78,8 +78,6 @@ func (c *certificate) currentConfig() *tls.Config {
 func (c *certificate) refresh() (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// Reload calls c.load if necessary and saves its error in c.watch.Err. It
-	// returns true after a successful load or a new error.
 	shouldLog := c.watch.Reload(c.load, c.certFile, c.keyFile)
 	switch {
 	case shouldLog && c.watch.Err == nil:
@@ -94,8 +92,6 @@ func (c *certificate) refresh() (*tls.Config, error) {
 func (c *certificate) load() error {
 	certPEM, certErr := os.ReadFile(c.certFile)
 	keyPEM, keyErr := os.ReadFile(c.keyFile)
-	// The files may hold several certificates with their keys, such as one
-	// ECDSA and one RSA.
 	pairs, parseErr := parsePairs(certPEM, keyPEM)
 	if err := cmp.Or(certErr, keyErr, parseErr); err != nil {
 		return fmt.Errorf("read tls-cert %s and tls-key %s: %w", c.certFile, c.keyFile, err)

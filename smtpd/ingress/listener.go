@@ -148,7 +148,6 @@ func (l *Listener) complete(c *Config) error {
 	switch {
 	case l.tls != smtpd.TLSOff && l.TLSCert == "":
 		return fmt.Errorf("tls: policy %q needs tls-cert and tls-key, here or in [smtp]", l.TLS)
-	// The policies below TLSRequired are TLSOff and TLSMay.
 	case l.role == smtpd.Submission && l.tls < smtpd.TLSRequired:
 		return fmt.Errorf("tls: policy %q would allow cleartext passwords; use required or implicit for submission", l.TLS)
 	case l.role == smtpd.Submission && len(l.RelayNetworks)+len(l.RelayClients) > 0:
@@ -186,9 +185,7 @@ func (l *Listener) completeAuth(c *Config) error {
 }
 
 // completeRelay validates the settings that trust a client without a password:
-// relay networks, client certificates and proxy addresses. parseNetworks
-// rejects a network that matches every address, and its second argument
-// explains the risk in that error.
+// relay networks, client certificates and proxy addresses.
 func (l *Listener) completeRelay() (err error) {
 	if l.relay, err = parseNetworks(l.RelayNetworks, "which would create an open relay"); err != nil {
 		return fmt.Errorf("relay-networks: %w", err)

@@ -49,8 +49,7 @@ func isChange(code byte) bool {
 }
 
 // changeList accumulates one filter's changes. A replacement body can be large,
-// so it goes into the message's spool, a buffer that spills to a temporary
-// file. Everything else is kept in memory.
+// so it goes into the message's spool. Everything else is kept in memory.
 type changeList struct {
 	changes []change
 	size    int // bytes counted against maxChangeBytes

@@ -148,9 +148,8 @@ const reconnectDelay = 2 * time.Second
 var errRecentFailure = errors.New("a recent connection attempt failed")
 
 // open connects to the filter, after waiting for one of the Config.MaxOpen
-// connection slots. The slot is returned in conn.slot already pinned, meaning
-// that other sessions can't take it over, and the caller must eventually free
-// it.
+// connection slots. The slot is returned in conn.slot already pinned, and the
+// caller must eventually free it.
 //
 // open returns errBusy if no slot is free within ConnectTimeout. Neither that
 // nor errRecentFailure says anything new about the filter's health, but the

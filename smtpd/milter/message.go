@@ -27,8 +27,6 @@ type message struct {
 	size       int64 // bytes received
 	headerSize int   // bytes of the received header held in memory
 
-	// header starts with an empty placeholder for our Received field, which
-	// isn't added until delivery but must stay first.
 	header   header
 	isSigned bool // a filter has added a DKIM or ARC signature
 	body     span
@@ -138,8 +136,7 @@ func (s *Session) checkMessage(p *peer) error {
 		}
 	}
 
-	// Macros are variables for the filter, given as alternating names and
-	// values. "i" is the message's ID.
+	// "i" is the message's ID.
 	macros := []string{"i", s.id}
 	if err := p.call(cmdEOH, nil, macros); err != nil || p.skipsMessage {
 		return err

@@ -17,10 +17,9 @@ import (
 // Session.handleError, which calls fail if the filter isn't working, but not
 // after a rejection.
 //
-// Each connection occupies one of the filter's limited slots. While our client
-// is idle, another session can revoke the slot, which closes the connection.
-// The filter may close it too. Send commands from within withConn, which
-// recovers from both.
+// While our client is idle, another session can revoke our slot, which closes
+// the connection. The filter may close it too. Send commands from within
+// withConn, which recovers from both.
 type peer struct {
 	filter *Filter
 	conn   *conn // nil if not connected
@@ -137,10 +136,9 @@ func (p *peer) unpinConn() {
 	}
 }
 
-// call sends a command and handles the response. macros are extra variables for
-// the filter, such as the client's address, given as alternating names and
-// values. call returns nil to continue, a *mail.Reply if the filter rejected or
-// deferred the command, or another error if the filter failed. Commands that
+// call sends a command and handles the response. macros holds alternating names
+// and values. call returns nil to continue, a *mail.Reply if the filter rejected
+// or deferred the command, or another error if the filter failed. Commands that
 // the filter has opted out of are skipped, but it still gets their macros.
 func (p *peer) call(cmd byte, data []byte, macros []string) error {
 	isWanted := p.conn.wantsCommand(cmd)
@@ -325,9 +323,8 @@ func (p *peer) skipLarge() {
 }
 
 // fail closes the connection after an error and marks the filter unavailable.
-// The exceptions are errBusy (no free slot) and errRecentFailure (too soon to
-// reconnect), which don't affect the filter's health because we never tried to
-// reach it.
+// The exceptions are errBusy and errRecentFailure, which don't affect the
+// filter's health because we never tried to reach it.
 func (p *peer) fail(err error) {
 	p.filter.countVerdict("failed")
 	if !errors.Is(err, errBusy) && !errors.Is(err, errRecentFailure) {

@@ -12,11 +12,10 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Session runs one SMTP client's messages through all of a listener's filters.
-// The server calls Mail, Rcpt, Data, Write and End as a transaction proceeds
-// (the last two are in message.go). The filters are consulted in order,
-// stopping at the first rejection. If a filter fails, its Config.WhenAway
-// setting determines whether the message continues.
+// Session runs one SMTP client's messages through all of a listener's filters. The
+// server calls Mail, Rcpt, Data, Write and End as a transaction proceeds. The
+// filters are consulted in order, stopping at the first rejection. If a filter
+// fails, its Config.WhenAway setting determines whether the message continues.
 //
 // Those methods return a nil error if the message can continue, or a
 // *mail.Reply to send to the client. Any other error means that the server is
@@ -62,9 +61,8 @@ func (s *Session) Mail(sender Sender) error {
 	s.Abort()
 	s.messageCount++
 	s.message = message{
-		id:     s.client.Session + "." + strconv.Itoa(s.messageCount),
-		sender: &sender,
-		// The filters don't see the header fields in Omit, which won't be delivered.
+		id:      s.client.Session + "." + strconv.Itoa(s.messageCount),
+		sender:  &sender,
 		scanner: mail.FieldScanner{Omit: sender.Omit},
 		// The empty first field is a placeholder for our own Received field.
 		header: make(header, 1),
@@ -181,8 +179,6 @@ func (s *Session) forEachPeer(fn func(*peer) error) error {
 // the message can continue. Rejections are passed through.
 //
 // If the filter has failed, we disconnect from it and Config.WhenAway applies.
-// Accept and Quarantine continue without the filter, and Tempfail defers the
-// message.
 func (s *Session) handleError(p *peer, err error) error {
 	if rejection, ok := errors.AsType[*mail.Reply](err); ok {
 		// The filter may have rejected the client just for having no hostname.

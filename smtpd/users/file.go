@@ -102,8 +102,7 @@ type File struct {
 	log  hclog.Logger
 	// hashSlots limits concurrent hash computations, each of which takes a CPU
 	// core and a lot of memory. knownHashSlots is a separate pool for known
-	// clients, meaning that the user recently logged in from the same address
-	// (Login.Known), so that password guessing can't delay them.
+	// clients (Login.Known), so that password guessing can't delay them.
 	hashSlots, knownHashSlots *semaphore.Weighted
 
 	mu           sync.Mutex

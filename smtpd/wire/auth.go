@@ -99,8 +99,7 @@ func (c *Conn) runExchange(server sasl.Server, response []byte) error {
 // exchange, or the read was interrupted because the server is shutting down or
 // evicting this connection.
 func (c *Conn) readResponse() ([]byte, error) {
-	// AUTH happens outside a mail transaction, which is what phaseIdle means,
-	// so a shutdown may interrupt the wait.
+	// AUTH happens outside a mail transaction, so a shutdown may interrupt the wait.
 	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), phaseIdle)
 	if err == errLineTooLong {
 		return nil, reply.AuthLineTooLong.Reply()

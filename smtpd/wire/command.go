@@ -14,19 +14,8 @@ import (
 )
 
 // This file reads SMTP commands and either handles them or passes them to
-// go-smtp, the SMTP library that sits on top of Conn. Commands that are badly
-// framed or exceed a limit are rejected here. STARTTLS, AUTH, BDAT and XFORWARD
-// are implemented by this package.
-//
-// There are three ways to reply:
-//
-//   - sendReply and sendPredefined queue a reply. After a 421 reply, too many
-//     error replies (Config.MaxErrors) or a rejected DATA command followed by
-//     more input, they also set c.closeAfterReply, which ends the session
-//     before the next command.
-//   - hangUp queues a reply and always sets that flag.
-//   - hangUpNow replies and shuts down the connection right away. Like
-//     closeGracefully, it returns io.EOF.
+// go-smtp. Commands that are badly framed or exceed a limit are rejected here.
+// STARTTLS, AUTH, BDAT and XFORWARD are implemented by this package.
 
 // commandRules maps each standard command to the checks that dispatch applies
 // to it (XFORWARD is exempt from all of them):
@@ -200,8 +189,6 @@ func (c *Conn) dispatch(text string) error {
 
 	switch verb {
 	case "EHLO", "HELO":
-		// checkSynchronized hangs up on a client that sends more input before
-		// our reply has offered pipelining.
 		if !c.checkSynchronized() {
 			return nil
 		}
@@ -212,7 +199,6 @@ func (c *Conn) dispatch(text string) error {
 	case "BDAT":
 		return c.startBDAT(arg)
 	case "MAIL", "RCPT":
-		// Rewrite nonstandard addresses and parameters so that they aren't rejected.
 		c.commandLine = c.normalizeCommand(verb, text)
 	}
 	c.passToLibrary(c.commandLine)
@@ -262,13 +248,11 @@ func (c *Conn) countNoProgressCommand() bool {
 	return c.closeAfterReply
 }
 
-// startBDAT handles a message's first BDAT command (RFC 3030). BDAT is an
-// alternative to DATA that sends the message in chunks, each directly following
-// a command that gives its size. We pass go-smtp a DATA command instead and let
-// Message read the chunks, because go-smtp's own BDAT support mistakes a
-// disconnect for the end of the last chunk. c.verb remains "BDAT", which tells
-// Begin to expect chunks. If go-smtp rejects the command, prepareInput skips
-// the chunk.
+// startBDAT handles a message's first BDAT command (RFC 3030). We pass go-smtp
+// a DATA command instead and let Message read the chunks, because go-smtp's own
+// BDAT support mistakes a disconnect for the end of the last chunk. c.verb
+// remains "BDAT", which tells Begin to expect chunks. If go-smtp rejects the
+// command, prepareInput skips the chunk.
 func (c *Conn) startBDAT(arg string) error {
 	size, last, ok := parseBDAT(arg)
 	if !ok { // without a size, we can't tell where the next command starts

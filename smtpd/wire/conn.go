@@ -102,10 +102,7 @@ func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 		local:       nc.LocalAddr(),
 		phase:       phaseConnecting,
 	}
-	// Config.ProxyFrom reports whether the address belongs to a load balancer.
 	c.expectProxyHeader = cfg.ProxyFrom(c.remote)
-	// Start with the small read buffer. A larger one is only borrowed while
-	// receiving a message.
 	c.smallBuf = make([]byte, maxLine)
 	c.buf = c.smallBuf
 	return c

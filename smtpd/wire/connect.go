@@ -42,7 +42,6 @@ func (c *Conn) ensureSetup() error {
 // a full server evicts the connection while we wait, it closes the connection
 // without a reply.
 func (c *Conn) handleProxyHeader() error {
-	// Between startWaiting and stopWaiting, an eviction can interrupt the read.
 	// If we've already been evicted, the read fails at once and stopWaiting
 	// reports it, so we can ignore startWaiting's error.
 	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), phaseConnecting)

@@ -121,10 +121,10 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	return err
 }
 
-// updateSlot reports what we're waiting for to c.Slot, our place in the
-// connection limiter. When the server is full, the limiter may evict a
-// connection that's idle or, with restrictions, one that's receiving, but never
-// one that's being served. Any wait other than phaseReceiving counts as idle.
+// updateSlot reports what we're waiting for to c.Slot. When the server is full,
+// the limiter may evict a connection that's idle or, with restrictions, one
+// that's receiving, but never one that's being served. Any wait other than
+// phaseReceiving counts as idle.
 func (c *Conn) updateSlot(waitingFor phase) {
 	if waitingFor == phaseReceiving {
 		c.Slot.SetReceiving()
@@ -136,7 +136,7 @@ func (c *Conn) updateSlot(waitingFor phase) {
 // startWaiting sets the deadline and phase for an upcoming read, making it
 // interruptible until stopWaiting is called. It returns errDrained or
 // errRevoked if the read would be interrupted immediately. The deadline is set
-// on c.socket, the network connection under c.stream's optional TLS layer.
+// on c.socket, below any TLS layer.
 func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	c.updateSlot(waitingFor)
 	c.mu.Lock()

@@ -41,8 +41,6 @@ func (l *Listener) Accept() (net.Conn, error) {
 			continue
 		}
 
-		// When the server shuts down, Draining closes the connection once it's
-		// between transactions, and Closing closes it at once.
 		cancelDrain := context.AfterFunc(l.cfg.Draining, c.startDraining)
 		cancelClose := context.AfterFunc(l.cfg.Closing, func() { nc.Close() })
 		c.onClose = func() {

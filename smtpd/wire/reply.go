@@ -14,11 +14,9 @@ import (
 )
 
 // This file handles replies, both go-smtp's and our own. go-smtp doesn't expose
-// its session state, so we infer it from each reply and c.verb, the command
-// that the reply is for. For example, a 250 in reply to MAIL means that a
-// transaction is open. c.verb can also be verbConnect for the greeting,
-// verbMessage for the reply to a message's content, verbOther for an unknown
-// command, or empty between commands.
+// its session state, so we infer it from each reply and c.verb, the command that
+// the reply is for. For example, a 250 in reply to MAIL means that a transaction
+// is open. c.verb can also be a pseudo-verb, or empty between commands.
 //
 // We also count rejections here, and disconnect clients that cause too many.
 
@@ -213,9 +211,8 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 }
 
 // recordRejection reports a 4xx or 5xx reply to Config.Rejected and counts it
-// toward Config.MaxErrors, which is negative for no limit. It hangs up if the
-// code is 421, the client has caused too many errors, or more input follows a
-// rejected DATA command.
+// toward Config.MaxErrors. It hangs up if the code is 421, the client has
+// caused too many errors, or more input follows a rejected DATA command.
 func (c *Conn) recordRejection(code int, line []byte) {
 	stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
 	c.cfg.Rejected(c, stage, code, strings.TrimRight(string(line), "\r\n"))

@@ -41,8 +41,6 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	tc := tls.Server(c.socket, cfg)
 	end := time.Now().Add(c.cfg.Timeouts.Handshake)
 	c.socket.SetWriteDeadline(end)
-	// Between startWaiting and stopWaiting, a full server can evict the
-	// connection, which interrupts the handshake with errRevoked.
 	_ = c.startWaiting(end, phaseConnecting) // stopWaiting reports the same error
 	err := tc.Handshake()
 	if revoked := c.stopWaiting(); revoked != nil {
