@@ -23,7 +23,7 @@ func TestFollowersLearnOfACommitImmediately(t *testing.T) {
 				want, _ := lead.machine.Applied()
 				for _, h := range w.hosts {
 					if got, _ := h.machine.Applied(); got != want {
-						w.t.Errorf("host %d has applied index %d, and the leader %d", h.i, got, want)
+						w.t.Errorf("host %d applied index %d, want the leader's %d", h.i, got, want)
 					}
 				}
 			}
@@ -55,7 +55,7 @@ func TestCommitIsAnnouncedOnlyInTheTermOfTheRequest(t *testing.T) {
 			w.t.Error("the commit was announced in an earlier term")
 		}
 		if !isSent(term) {
-			w.t.Error("the commit was not announced in the present term")
+			w.t.Error("the commit was not announced in the current term")
 		}
 	})
 }

@@ -66,7 +66,7 @@ func TestUnwrittenEntryCanBeReadButIsNotCommitted(t *testing.T) {
 		disk.write <- nil
 		synctest.Wait()
 		if got := a.limitToWritten(8); got != 8 {
-			t.Errorf("after the write, limitToWritten(8) is %d", got)
+			t.Errorf("limitToWritten(8) = %d after the write, want 8", got)
 		}
 	})
 }
@@ -90,7 +90,7 @@ func TestOperationWaitsForQueuedEntries(t *testing.T) {
 				go func() { done <- do(a) }()
 				synctest.Wait()
 				if len(done) > 0 {
-					t.Error("it did not wait for the disk")
+					t.Error("the call returned without waiting for the disk")
 				}
 				disk.write <- nil
 				if name == "configuration" {
@@ -112,13 +112,13 @@ func TestNothingIsAppliedOrStoredAfterAFailedWrite(t *testing.T) {
 		}
 		disk.write <- broken
 		if results := (durableMachine{applied, a}).ApplyBatch(commands(6, 6)); applied.n > 0 || results[0] != broken {
-			t.Errorf("%d entries were applied, with the results %v", applied.n, results)
+			t.Errorf("applied %d entries, with results %v", applied.n, results)
 		}
 		if err := a.StoreLogs(commands(7, 7)); err != broken {
 			t.Errorf("storing an entry returned %v, want the first error", err)
 		}
 		if last, _ := a.LastIndex(); last != 6 {
-			t.Errorf("the last index is %d, want 6, because entry 7 was refused", last)
+			t.Errorf("the last index is %d, want 6, because entry 7 was rejected", last)
 		}
 		if err := a.SetUint64([]byte("CurrentTerm"), 4); err != broken {
 			t.Errorf("storing a term returned %v, want the first error", err)

@@ -26,18 +26,19 @@ func newTestTimekeeper(clock Clock, base mail.Time) *timekeeper {
 func TestTimekeeper(t *testing.T) {
 	const day = 24 * time.Hour
 	noon := mail.At(time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC))
-	// In each step, time passes. Then the members report their clocks, which are wrong by the
-	// given times. The first member is the leader. Silent members do not report.
+	// In each step, time passes and then the members report their clocks, which are
+	// off by the given amounts. The first member is the leader. Silent members
+	// don't report.
 	const silent = 1000 * day
 	type step struct {
 		pass    time.Duration
 		wrong   []time.Duration
-		want    time.Duration // how far the common time is ahead of the right time
+		want    time.Duration // how far the cluster time is ahead of the true time
 		trusted bool
 	}
 	for _, test := range []struct {
 		name   string
-		behind time.Duration // age of the last applied time at the beginning
+		behind time.Duration // initial age of the last applied timestamp
 		steps  []step
 	}{
 		{"all agree", time.Minute, []step{
@@ -150,10 +151,10 @@ func TestTimekeeper(t *testing.T) {
 				}
 				last = now
 				if got := now.Sub(right); got != s.want {
-					t.Errorf("step %d: the common time is ahead by %v, want %v", i, got, s.want)
+					t.Errorf("step %d: the cluster time is ahead by %v, want %v", i, got, s.want)
 				}
 				if _, ok := k.compareClocks(voters); ok != s.trusted {
-					t.Errorf("step %d: trusted %v", i, ok)
+					t.Errorf("step %d: clocks agree = %v, want the opposite", i, ok)
 				}
 			}
 		})
@@ -166,21 +167,21 @@ func TestAdvanceToNeverSetsTimeBack(t *testing.T) {
 	clock.boot = time.Second
 	k.advanceTo(1500) // earlier than now, so nothing changes
 	if got := k.now(); got != 2000 {
-		t.Errorf("now %d", got)
+		t.Errorf("unexpected cluster time %d", got)
 	}
 	k.advanceTo(9000)
 	clock.boot += time.Millisecond
 	if got := k.now(); got != 9001 {
-		t.Errorf("now %d", got)
+		t.Errorf("unexpected cluster time %d", got)
 	}
 }
 
 func TestSystemClock(t *testing.T) {
 	var c systemClock
 	if c.Wall() == 0 {
-		t.Error("no wall clock")
+		t.Error("Wall returned zero")
 	}
 	if before, now, after := BootTime(), c.SinceBoot(), BootTime(); now < before || now > after {
-		t.Errorf("boot time %v, between %v and %v", now, before, after)
+		t.Errorf("got boot time %v, want between %v and %v", now, before, after)
 	}
 }

@@ -30,7 +30,7 @@ func TestEntriesOfTheLastDayAreKept(t *testing.T) {
 				}
 			}
 			if got := countRecent(log, last, day); got != c.want {
-				t.Errorf("%s: %d entries are kept, want %d", c.name, got, c.want)
+				t.Errorf("%s: kept %d entries, want %d", c.name, got, c.want)
 			}
 		})
 	}

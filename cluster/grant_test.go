@@ -48,7 +48,7 @@ func TestNoLeaseBeforeTheTermIsOpen(t *testing.T) {
 		l := next.node.readyLeadership()
 		applied, _ := next.machine.Applied()
 		if a := w.requestLease(next.node, next.i, applied); a.Length != leaseDuration(w.span) || a.Index < l.openingIndex {
-			t.Errorf("granted %v, but the term of the leader was opened at %d", a, l.openingIndex)
+			t.Errorf("granted %v, but the leader's term opened at index %d", a, l.openingIndex)
 		}
 	})
 }
@@ -68,7 +68,7 @@ func TestLeaseIsNotValidBeforeItsIndexIsApplied(t *testing.T) {
 			}
 		}
 		propose(1)
-		// All new grants have an index that the member has not applied.
+		// Every new grant has an index that the member hasn't applied.
 		time.Sleep(4 * time.Second)
 		until := h.node.Lease().Until()
 		time.Sleep(4 * time.Second)
@@ -77,7 +77,7 @@ func TestLeaseIsNotValidBeforeItsIndexIsApplied(t *testing.T) {
 		}
 		time.Sleep(until - h.clock.SinceBoot() + time.Second)
 		if h.node.Lease().Valid() {
-			t.Error("the lease is valid after its end")
+			t.Error("the lease is still valid after it expired")
 		}
 		release()
 		time.Sleep(time.Second)
@@ -97,15 +97,15 @@ func TestDisconnectedLeaderLosesItsOwnLease(t *testing.T) {
 		w.isolate(h)
 		time.Sleep(MaxLease + time.Second)
 		if h.node.Lease().Valid() {
-			t.Error("the lease of the disconnected leader is still valid")
+			t.Error("the disconnected leader's lease is still valid")
 		}
 		next := w.leader(h)
 		if got := next.node.Overdue(w.span); len(got) != 0 {
-			t.Errorf("%v are overdue before the span has ended", got)
+			t.Errorf("got overdue members %v before the takeover span elapsed", got)
 		}
 		time.Sleep(w.span)
 		if got := next.node.Overdue(w.span); !slices.Equal(got, []mail.MemberID{h.id}) {
-			t.Errorf("%v are overdue, want %v", got, h.id)
+			t.Errorf("got overdue members %v, want %v", got, h.id)
 		}
 		if next.node.Heartbeats()[h.id].LastLease != 0 {
 			t.Error("the disconnected member got a lease")
@@ -122,7 +122,7 @@ func TestLeaseIsDeniedWhenOthersMayOwnTheMessages(t *testing.T) {
 		id := mail.MemberID(follower + 1)
 		granted := func() bool { return w.requestLease(n, follower, applied+1000).Length > 0 }
 		if !granted() {
-			t.Fatal("a healthy member got no lease")
+			t.Fatal("a healthy member was denied a lease")
 		}
 		n.BlockLeases(id)
 		if granted() {
@@ -140,7 +140,7 @@ func TestLeaseIsDeniedWhenOthersMayOwnTheMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !granted() {
-			t.Error("the member got no lease after it came up")
+			t.Error("the member was denied a lease after it came up")
 		}
 		if err := n.RemoveServer(w.timeout(time.Minute), id, 0); err != nil {
 			t.Fatal(err)
@@ -149,7 +149,7 @@ func TestLeaseIsDeniedWhenOthersMayOwnTheMessages(t *testing.T) {
 			t.Error("a removed member got a lease")
 		}
 		if ids := n.Heartbeats(); len(ids) != 3 {
-			t.Errorf("%d reports, want 3", len(ids))
+			t.Errorf("got %d heartbeats, want 3", len(ids))
 		}
 	})
 }
@@ -159,7 +159,7 @@ func TestWrongClockDoesNotChangeClusterTime(t *testing.T) {
 		h := w.leader()
 		time.Sleep(10 * time.Second)
 		if _, ok := h.node.ClusterTimeAhead(); !ok {
-			t.Fatal("the time is not trusted although all clocks are right")
+			t.Fatal("no majority agrees on the time, although all clocks are correct")
 		}
 		off := func() time.Duration {
 			now, _ := h.node.ClusterTime()
@@ -168,13 +168,13 @@ func TestWrongClockDoesNotChangeClusterTime(t *testing.T) {
 		h.clock.set(72 * time.Hour)
 		time.Sleep(10 * time.Second)
 		if _, ok := h.node.ClusterTimeAhead(); ok || off() > maxSkew {
-			t.Errorf("the leader's clock is wrong: trusted %t, the time is wrong by %v", ok, off())
+			t.Errorf("with a wrong clock on the leader: clocks agree = %t, cluster time is off by %v", ok, off())
 		}
 		h.clock.set(0)
 		w.hosts[(h.i+1)%3].clock.set(72 * time.Hour)
 		time.Sleep(10 * time.Second)
 		if _, ok := h.node.ClusterTimeAhead(); !ok || off() > maxSkew {
-			t.Errorf("a follower's clock is wrong: trusted %t, the time is wrong by %v", ok, off())
+			t.Errorf("with a wrong clock on a follower: clocks agree = %t, cluster time is off by %v", ok, off())
 		}
 	})
 }

@@ -21,7 +21,7 @@ func testClocksJump(t *testing.T, jump time.Duration) {
 			t.Helper()
 			time.Sleep(20 * time.Second)
 			node := w.leader().node
-			if _, err := node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 1)); err != nil { // it stores the time
+			if _, err := node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 1)); err != nil { // stores the cluster time
 				t.Fatal(err)
 			}
 			now, _ := node.ClusterTime()
@@ -45,7 +45,7 @@ func testClocksJump(t *testing.T, jump time.Duration) {
 			h.clock.set(jump)
 		}
 		expect("after the jump", 0)
-		restart(first) // each majority still has a member that has seen the jump
+		restart(first) // every majority still includes a member that saw the jump
 		expect("when the leader has forgotten the jump", 0)
 
 		w.followJumpAt.Store(int64(mail.At(time.Now().Add(time.Hour))))

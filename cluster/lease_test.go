@@ -100,7 +100,7 @@ func TestOverdue(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		do   func(g *termLeases)
-		gap  [2]time.Duration // the leader is not confirmed between these times
+		gap  [2]time.Duration // leadership isn't confirmed between these times
 		span time.Duration
 		at   time.Duration
 		want []mail.MemberID
@@ -178,10 +178,10 @@ func TestBlockedMemberGetsNoLease(t *testing.T) {
 		t.Error("a blocked member got a lease")
 	}
 	if g.setBlocked(1, true, 30*second) {
-		t.Error("the lease ended without the margin for different clocks")
+		t.Error("the lease expired without the margin for clock drift")
 	}
 	if !g.setBlocked(1, true, 31*second) {
-		t.Error("the lease has not ended after the margin")
+		t.Error("the lease hasn't expired after the margin")
 	}
 	g.setBlocked(1, false, 32*second)
 	if why := g.addLease(1, ticket, 33*second, 10*second); why == "" {
@@ -189,7 +189,7 @@ func TestBlockedMemberGetsNoLease(t *testing.T) {
 	}
 	ticket = g.recordHeartbeat(Heartbeat{Member: 1, Applied: 1}, 1, 34*second, 30*second)
 	if why := g.addLease(1, ticket, 34*second, 10*second); why != "" {
-		t.Errorf("a new request was refused: %s", why)
+		t.Errorf("a new request was denied: %s", why)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestMemberThatDoesNotAdvanceIsStalled(t *testing.T) {
 	for _, test := range []struct {
 		name           string
 		leader, member func(i int) int
-		want           int // the first report after which the member is stalled, or -1
+		want           int // the first heartbeat after which the member is stalled, or -1
 	}{
 		{"no entries", func(int) int { return 7 }, func(int) int { return 7 }, -1},
 		{"one report behind", func(i int) int { return 10 * (i + 1) }, func(i int) int { return 10 * i }, -1},
@@ -220,7 +220,7 @@ func TestMemberThatDoesNotAdvanceIsStalled(t *testing.T) {
 				}
 			}
 			if first != test.want {
-				t.Errorf("stalled from report %d, want %d", first, test.want)
+				t.Errorf("stalled from heartbeat %d, want %d", first, test.want)
 			}
 		})
 	}

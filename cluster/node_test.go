@@ -31,7 +31,7 @@ func TestProposalsSucceedAfterTheLeaderFails(t *testing.T) {
 			t.Fatalf("read at %d, %v, after an entry at %d", index, err, binary.BigEndian.Uint64(answer))
 		}
 		if next.machine.added[1] == 0 {
-			t.Error("the new leader does not have an entry that the old one has committed")
+			t.Error("the new leader is missing an entry that the old one committed")
 		}
 		old.start()
 		if _, err := old.node.Propose(w.timeout(time.Minute), testEntry(kindAdd, 3)); err != nil {
@@ -45,7 +45,7 @@ func TestProposalsSucceedAfterTheLeaderFails(t *testing.T) {
 // has caught up.
 func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	inWorld(t, 3, 7, func(w *world) {
@@ -59,9 +59,9 @@ func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 			}
 			time.Sleep(away)
 			h.start()
-			time.Sleep(2 * time.Second) // the next heartbeat may be sent a second after the start
+			time.Sleep(2 * time.Second) // the next heartbeat may come a second after the restart
 			if index, _ := h.machine.Applied(); index < binary.BigEndian.Uint64(answer) {
-				t.Errorf("after %s without the member, it has applied %d, want at least %d", away, index, binary.BigEndian.Uint64(answer))
+				t.Errorf("after %s of downtime, the member applied %d, want at least %d", away, index, binary.BigEndian.Uint64(answer))
 			}
 		}
 	})
@@ -71,7 +71,7 @@ func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 // that all members agree on.
 func TestProposalsHaveOneResultDuringLeaderChanges(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	inWorld(t, 3, 2, func(w *world) {
@@ -141,18 +141,18 @@ func TestNoQuorumErrorShowsWhetherTheResultIsUnknown(t *testing.T) {
 		_, err := h.node.Propose(w.timeout(10*time.Second), testEntry(kindAdd, 1))
 		var none *NoQuorumError
 		if !errors.As(err, &none) || !none.Unknown || !errors.Is(err, ErrNoQuorum) {
-			t.Errorf("an entry in the log without a quorum: %v, want an unknown result", err)
+			t.Errorf("proposal appended without a quorum: got %v, want an unknown outcome", err)
 		}
-		// Now it has noticed and accepts no entries.
+		// By now it has noticed, and rejects new entries.
 		_, err = h.node.Propose(w.timeout(10*time.Second), testEntry(kindAdd, 2))
 		if !errors.As(err, &none) || none.Unknown {
-			t.Errorf("an entry that is not in the log: %v, want a known result", err)
+			t.Errorf("proposal that was never appended: got %v, want a known outcome", err)
 		}
 		if _, err := h.node.Linearize(w.timeout(10 * time.Second)); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("Linearize without a quorum: %v, want ErrNotLeader", err)
 		}
 		if _, err := h.node.ProposeTerm(w.timeout(time.Second), 1, testEntry(kindAdd, 3)); !errors.As(err, &none) || none.Unknown {
-			t.Errorf("ProposeTerm after the term: %v, want a known result", err)
+			t.Errorf("ProposeTerm after the term ended: got %v, want a known outcome", err)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestCallsTimeOutWhileTheMachineHangs(t *testing.T) {
 		_, err := h.node.Propose(w.timeout(3*time.Second), testEntry(kindAdd, 1))
 		var none *NoQuorumError
 		if !errors.As(err, &none) || !none.Unknown {
-			t.Errorf("Propose returned %v, want an unknown result", err)
+			t.Errorf("Propose returned %v, want an unknown outcome", err)
 		}
 		if _, err := h.node.Linearize(w.timeout(3 * time.Second)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Linearize returned %v, want %v", err, context.DeadlineExceeded)
@@ -186,15 +186,15 @@ func TestInvalidRequestsAreRejected(t *testing.T) {
 		}
 		body := encodeProposal(context.Background(), testEntry(kindAdd, 1))
 		if _, err := n.HandlePropose(context.Background(), pki.Identity{Role: pki.RoleClient}, body); err == nil {
-			t.Error("a client could propose an entry")
+			t.Error("a client was allowed to propose an entry")
 		}
 		if _, err := n.HandleLease(context.Background(), pki.Identity{Role: pki.RoleMember, Member: 7}, []byte{0xa1, 1, 8}); err == nil {
-			t.Error("a member could request a lease for another one")
+			t.Error("a member was allowed to request another member's lease")
 		}
 		entry := testEntry(kindAdd, 1)
 		before := bytes.Clone(entry)
 		if _, err := n.Propose(w.timeout(time.Second), entry); err != nil || !bytes.Equal(entry, before) {
-			t.Errorf("Propose has changed the caller's entry, or failed: %v", err)
+			t.Errorf("Propose modified the caller's entry, or failed: %v", err)
 		}
 	})
 }
@@ -209,17 +209,17 @@ func TestOnLeaderRunsOneAtATime(t *testing.T) {
 			busy := &atomic.Bool{}
 			n.OnLeader(func(ctx context.Context, term uint64) {
 				if !busy.CompareAndSwap(false, true) {
-					t.Error("two calls run at the same time on one member")
+					t.Error("two OnLeader calls overlapped on one member")
 				}
 				running.Add(1)
 				mu.Lock()
 				terms = append(terms, term)
 				mu.Unlock()
 				if has := h.machine.opened(); has != term {
-					t.Errorf("the function runs in term %d, but the state is in term %d", term, has)
+					t.Errorf("the OnLeader function ran in term %d, but the state is in term %d", term, has)
 				}
 				<-ctx.Done()
-				time.Sleep(time.Second) // slow to end
+				time.Sleep(time.Second) // slow to return
 				running.Add(-1)
 				busy.Store(false)
 			})
@@ -245,20 +245,20 @@ func TestStoppingLeaderHandsOver(t *testing.T) {
 		old := w.leader()
 		next, drained := w.hosts[(old.i+1)%3], w.hosts[(old.i+2)%3]
 		w.drained.Store(uint64(drained.id))
-		time.Sleep(5 * time.Second) // until the followers have reported
+		time.Sleep(5 * time.Second) // let the followers send heartbeats
 		if err := old.node.HandOver(w.timeout(time.Minute)); err != nil {
 			t.Fatal(err)
 		}
 		if leader, _ := old.node.Leader(); leader != next.id {
-			t.Errorf("member %v leads, want %v", leader, next.id)
+			t.Errorf("got leader %v, want %v", leader, next.id)
 		}
 		if err := old.node.HandOver(w.timeout(time.Minute)); err != nil {
-			t.Errorf("a member that does not lead cannot stop: %v", err)
+			t.Errorf("HandOver failed on a follower: %v", err)
 		}
 		old.stop()
-		time.Sleep(5 * time.Second) // until next knows that old has stopped
+		time.Sleep(5 * time.Second) // let next notice that old has stopped
 		if silent := next.node.Unresponsive(); len(silent) != 1 || silent[0] != old.id {
-			t.Errorf("members %v are silent, want only %v", silent, old.id)
+			t.Errorf("got unresponsive members %v, want only %v", silent, old.id)
 		}
 		if err := next.node.HandOver(w.timeout(time.Minute)); !errors.Is(err, ErrNoSuccessor) {
 			t.Errorf("got %v with a stopped and a drained member, want ErrNoSuccessor", err)
@@ -275,7 +275,7 @@ func TestFailedSuccessorIsRarelyChosenAgain(t *testing.T) {
 		broken, stopped := w.hosts[(old.i+1)%3], w.hosts[(old.i+2)%3]
 		stopped.stop()
 		broken.mute.Store(true)
-		// yield does what the leader does while it is drained.
+		// yield does what a drained leader would do.
 		yield := func(d time.Duration) {
 			for end := time.Now().Add(d); time.Now().Before(end) && w.leader() == old; time.Sleep(200 * time.Millisecond) {
 				old.node.TransferLeadership(0)
@@ -288,7 +288,7 @@ func TestFailedSuccessorIsRarelyChosenAgain(t *testing.T) {
 		broken.mute.Store(false)
 		yield(10*time.Minute + 10*time.Second)
 		if w.leader() != broken {
-			t.Error("the leadership was not transferred after the successor had recovered")
+			t.Error("leadership wasn't transferred after the successor recovered")
 		}
 	})
 }
@@ -298,10 +298,10 @@ func TestFailedSuccessorIsRarelyChosenAgain(t *testing.T) {
 func TestStuckTransferStopsTheProcess(t *testing.T) {
 	inWorld(t, 3, 8, func(w *world) {
 		h := w.leader()
-		time.Sleep(5 * time.Second) // until the followers have reported
+		time.Sleep(5 * time.Second) // let the followers send heartbeats
 		h.stuck = 20 * time.Second
 		if err := h.node.TransferLeadership(0); err == nil {
-			t.Error("a transfer without an answer succeeded")
+			t.Error("the transfer succeeded although the peer never responded")
 		}
 		if len(h.fatal) != 0 {
 			t.Errorf("Fatal was called too early: %v", h.fatal)
@@ -313,7 +313,7 @@ func TestStuckTransferStopsTheProcess(t *testing.T) {
 			t.Errorf("Fatal was called with %v, want one error", h.fatal)
 		}
 		h.fatal = nil
-		time.Sleep(h.stuck) // Raft's goroutine ends when the peer answers
+		time.Sleep(h.stuck) // Raft's goroutine exits when the peer responds
 	})
 }
 
@@ -328,7 +328,7 @@ func TestConfigurationChangesOnlyFromTheGivenIndex(t *testing.T) {
 		}
 		addr := w.hosts[other-1].addr
 		if err := n.AddNonvoter(w.timeout(time.Minute), other, addr, index-1); err == nil {
-			t.Error("a configuration with another index was changed")
+			t.Error("the configuration was changed despite a mismatched index")
 		}
 		err = n.AddNonvoter(w.timeout(time.Minute), other, addr, index)
 		next := n.raft.LastIndex()

@@ -130,7 +130,7 @@ func TestEntryThatTheLeaderHasNotWritten(t *testing.T) {
 				for _, h := range w.hosts {
 					keys := h.machine.keys()
 					if _, ok := keys[1]; ok != lives || keys[2] == 0 || !maps.Equal(keys, old.machine.keys()) {
-						t.Errorf("host %d has the keys %v", h.i, keys)
+						t.Errorf("host %d has unexpected keys %v", h.i, keys)
 					}
 				}
 			})
@@ -157,11 +157,11 @@ func (w *world) proposeUnwritten(leader, withEntry, withoutEntry *host) (release
 			leader.disk.last(), withEntry.disk.last(), leader.node.raft.CommitIndex())
 	}
 	if len(heard) > 0 {
-		w.t.Error("the proposer got an answer")
+		w.t.Error("Propose returned before the entry was on the leader's disk")
 	}
 	for _, h := range w.hosts {
 		if _, ok := h.machine.keys()[1]; ok {
-			w.t.Errorf("host %d has applied the entry", h.i)
+			w.t.Errorf("host %d applied the entry before it was on the leader's disk", h.i)
 		}
 	}
 	for _, r := range leader.node.Heartbeats() {

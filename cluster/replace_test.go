@@ -70,7 +70,7 @@ func TestDegradedLeaderIsReplacedOnce(t *testing.T) {
 func TestCrashedLeaderIsReplacedImmediately(t *testing.T) {
 	for _, voters := range []int{3, 5} {
 		inWorld(t, voters, 1, func(w *world) {
-			prompt := 0 // crashes after which one election was enough, and an entry was applied within a second
+			prompt := 0 // crashes that took one election, with an entry applied within a second
 			for range 5 {
 				lead := w.leader()
 				followers := w.followersOf(lead)
@@ -85,7 +85,7 @@ func TestCrashedLeaderIsReplacedImmediately(t *testing.T) {
 				time.Sleep(3 * time.Second)
 			}
 			if prompt < 3 {
-				w.t.Errorf("%d of 5 crashed leaders were replaced at once", prompt)
+				w.t.Errorf("only %d of 5 crashed leaders were replaced promptly", prompt)
 			}
 		})
 	}
@@ -118,7 +118,7 @@ func TestLeaderIsKeptIfItIsNotToBlame(t *testing.T) {
 			w.proposeFor(time.Minute, w.hosts...)
 			for _, h := range w.hosts {
 				if h.node.raft.CurrentTerm() != term {
-					w.t.Errorf("%s: host %d has begun another term", name, h.i)
+					w.t.Errorf("%s: host %d started a new term", name, h.i)
 				}
 			}
 		})
@@ -140,7 +140,7 @@ func TestDegradedLeaderIsNotReelected(t *testing.T) {
 		}
 		time.Sleep(leaderGracePeriod - time.Second)
 		if got := lead.node.raft.CurrentTerm(); got > term+1 || lead.node.IsLeader() {
-			w.t.Errorf("the old leader of term %d has campaigned, and is in term %d", term, got)
+			w.t.Errorf("the old leader of term %d campaigned, and is now in term %d", term, got)
 		}
 	})
 }

@@ -83,13 +83,13 @@ func (r *leaseChecker) onChange(id mail.MemberID, down bool, index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if index <= r.last[id] {
-		return // another host has applied it before
+		return // another host applied it first
 	}
 	if down && !r.down[id] {
 		r.downs++
 	}
 	r.last[id], r.down[id] = index, down
-	r.w.tasks.Go(r.checkOnce) // check immediately, but without the lock of the machine
+	r.w.tasks.Go(r.checkOnce) // check immediately, but without holding the machine's lock
 }
 
 func (r *leaseChecker) checkOnce() {
@@ -99,8 +99,8 @@ func (r *leaseChecker) checkOnce() {
 		if n == nil {
 			continue
 		}
-		// A member that comes up during the check is no error, so it counts only if it is
-		// down before and after. The owners are read last, as in a delivery.
+		// A member may legitimately come up during the check, so it only counts if it's
+		// down both before and after. Read the owners last, as a delivery does.
 		before := r.isDown(h.id)
 		if n.Lease().Remaining() <= 0 {
 			continue
@@ -134,7 +134,7 @@ func (r *leaseChecker) isDown(id mail.MemberID) bool {
 // must never hold a lease, and every member must hold one once the faults end.
 func TestNoLeaseWhileDown(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 	for seed := range uint64(3) {
 		for _, span := range []time.Duration{6 * second, 30 * second} {
@@ -155,7 +155,7 @@ func TestNoLeaseWhileDown(t *testing.T) {
 					time.Sleep(3 * time.Minute)
 					for i, h := range w.hosts {
 						if r.isDown(h.id) || !w.node(i).Lease().Valid() {
-							t.Errorf("host %d has no lease after all faults have ended; down: %t", i, r.isDown(h.id))
+							t.Errorf("host %d has no lease after the faults ended; down: %t", i, r.isDown(h.id))
 						}
 					}
 					cancel()

@@ -101,7 +101,7 @@ func TestFailureIsReportedWhenThePeerRespondsAgain(t *testing.T) {
 			peers.term = 5
 			_ = w.AppendEntries(raft.ServerID(mail.MemberID(3).String()), "c", &raft.AppendEntriesRequest{Term: 5}, &raft.AppendEntriesResponse{})
 			if ok, _ := w.isConfirmed(5, 0, 1, []mail.MemberID{1, 2, 3}); !ok {
-				t.Error("the peer's term prevents the confirmation of an earlier one")
+				t.Error("the peer's later term prevented confirming an earlier one")
 			}
 		}},
 		{"the peer is removed, or this member no longer leads", func(_ *guardedTransport, _ *manualClock, removed *atomic.Bool) { removed.Store(true) }},

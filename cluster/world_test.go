@@ -121,7 +121,7 @@ func inWorldOf(t *testing.T, n int, seed uint64, span time.Duration, test func(*
 				t.Errorf("host %d: %v", h.i, err)
 			}
 			if h.machine.backs > 0 {
-				t.Errorf("host %d: time went back in %d entries", h.i, h.machine.backs)
+				t.Errorf("host %d: the timestamp went backward in %d entries", h.i, h.machine.backs)
 			}
 		}
 	})

@@ -59,6 +59,6 @@ func TestDeadCopyCostDoesNotGrowWithEventCount(t *testing.T) {
 		b.SetHealth("DB1", "a", false)
 	}
 	if after := countScannedRows(b); after > before {
-		t.Errorf("%d rows are read, and %d before the events", after, before)
+		t.Errorf("read %d rows after the events, and %d before", after, before)
 	}
 }

@@ -47,7 +47,7 @@ func failOver(b *admintest.Boundary, copy string) *mail.Reply {
 	d, _ := v.Database("DB1")
 	v.Close()
 	c := command.Activate{Database: d.Name, Copy: copy, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
-	answer, _ := b.Propose(context.Background(), command.KindActivate, c) // it fails only without a quorum
+	answer, _ := b.Propose(context.Background(), command.KindActivate, c) // only fails without a quorum
 	return answer.Rejected
 }
 
@@ -75,7 +75,7 @@ func TestUserServiceFailoverRequiresProof(t *testing.T) {
 				t.Errorf("the leader would activate %q", got)
 			}
 			if refusal := failOver(b, "b"); (refusal == nil) != tt.isLeft {
-				t.Errorf("the refusal of the activation is %v", refusal)
+				t.Errorf("unexpected activation result: rejection = %v", refusal)
 			}
 		})
 	}
@@ -112,7 +112,7 @@ func TestUserServiceFailoverIsLimitedToOnceAnHour(t *testing.T) {
 	b.Pass(50 * time.Minute)
 	reportUsers(b, "ssssss", "ffffff")
 	if failOver(b, "a") == nil {
-		t.Fatal("the database has moved back within an hour")
+		t.Fatal("the database failed back within an hour")
 	}
 
 	b.Pass(10 * time.Minute)
@@ -123,10 +123,11 @@ func TestUserServiceFailoverIsLimitedToOnceAnHour(t *testing.T) {
 }
 
 func TestMailIsResubmittedWhenTheDiskOfTheActiveServerReturns(t *testing.T) {
-	// Each letter is a report, an hour after the last one: m for a missing disk, a digit for the id of a boot, and - for neither.
+	// Each character is one hourly report: m for a missing disk, a digit for a boot
+	// ID, and - for neither.
 	for _, tt := range []struct {
 		name, copy, reports string
-		wantHours           []int // the length of each request, without its slack
+		wantHours           []int // the period that each request covers, excluding slack
 	}{
 		{name: "the disk stays", copy: "a", reports: "111"},
 		{name: "it is still missing", copy: "a", reports: "1mm"},
@@ -188,7 +189,7 @@ func TestServerThatMayBeEmptyIsNotActivated(t *testing.T) {
 
 			b.SetHealth("DB1", "a", false)
 			if refusal := failOver(b, "b"); (refusal == nil) != tt.isActivated {
-				t.Errorf("the refusal of the activation is %v", refusal)
+				t.Errorf("unexpected activation result: rejection = %v", refusal)
 			}
 		})
 	}

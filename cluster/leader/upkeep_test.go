@@ -17,7 +17,7 @@ func TestScanForRisk(t *testing.T) {
 		v := b.View()
 		defer v.Close()
 		if !v.NeedsProtection() {
-			t.Fatal("no message is unprotected")
+			t.Fatal("setup: no message is unprotected")
 		}
 		return d.scanForRisk(v)
 	}
@@ -27,6 +27,6 @@ func TestScanForRisk(t *testing.T) {
 	}
 	b.Accept(2, "ann@client.test", 1000, "bob@example.test", admintest.OnlyM1)
 	if !findRisk() {
-		t.Error("a message with too few holders is not found")
+		t.Error("a message with too few holders wasn't found")
 	}
 }

@@ -69,7 +69,7 @@ func TestLastMemberOfADrainedShardDoesNotLeaveWhileItIsDown(t *testing.T) {
 	last := tables.Member{ID: 2, Draining: true, Leaving: true, Remaining: 5}
 	s.Members = append(s.Members, last)
 	if isMailSafe(s, &last, byMember(cluster.Heartbeat{Member: 1, Complete: 100}), 100) {
-		t.Error("the member may leave")
+		t.Error("the member was allowed to leave")
 	}
 }
 

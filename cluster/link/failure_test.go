@@ -42,7 +42,7 @@ func TestBothSidesNoticeASilentPeer(t *testing.T) {
 		time.Sleep(time.Hour)
 		select {
 		case err := <-failed:
-			t.Fatalf("a long call failed although the peer responds: %v", err)
+			t.Fatalf("a long call failed although the peer was responding: %v", err)
 		default:
 		}
 		unplugged.Store(true)
@@ -54,10 +54,10 @@ func TestBothSidesNoticeASilentPeer(t *testing.T) {
 				t.Errorf("the call returned %v", err)
 			}
 		default:
-			t.Error("the caller has not noticed that the peer is silent")
+			t.Error("the caller didn't detect the silent peer")
 		}
 		if !handlerEnded.Load() {
-			t.Error("the server has not noticed that the peer is silent")
+			t.Error("the server didn't detect the silent peer")
 		}
 	})
 }
@@ -74,7 +74,7 @@ func TestOutcomeIsUnknownOnlyIfTheRequestWasSent(t *testing.T) {
 		}()
 		c := NewClient(l.dial, hclog.NewNullLogger())
 		first := startCall(t.Context(), c, 1)
-		synctest.Wait() // the write of the first request hangs
+		synctest.Wait() // the first request's write is now blocked
 		second := startCall(t.Context(), c, 1)
 		if err := <-first; !errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("the first call returned %v", err)
@@ -103,7 +103,7 @@ func TestBackoffAfterFailedDials(t *testing.T) {
 		l.refuse.Store(true)
 		callRepeatedly(t, c)
 		if n := l.dials.Load(); n > 12 {
-			t.Errorf("dialled %d times in 10 s", n)
+			t.Errorf("dialed %d times in 10 s", n)
 		}
 		if _, err := c.Call(t.Context(), "a", 1, nil); !errors.Is(err, ErrUnreachable) {
 			t.Errorf("the call returned %v", err)
@@ -111,7 +111,7 @@ func TestBackoffAfterFailedDials(t *testing.T) {
 		l.refuse.Store(false)
 		time.Sleep(maxBackoff)
 		if _, err := c.Call(t.Context(), "a", 1, nil); err != nil {
-			t.Errorf("after the pause, the call returned %v", err)
+			t.Errorf("after the backoff, the call returned %v", err)
 		}
 	})
 }
@@ -131,7 +131,7 @@ func TestBackoffAfterShortLivedConnections(t *testing.T) {
 		c := NewClient(l.dial, hclog.NewNullLogger())
 		callRepeatedly(t, c)
 		if n := l.dials.Load(); n > 12 {
-			t.Errorf("dialled %d times in 10 s", n)
+			t.Errorf("dialed %d times in 10 s", n)
 		}
 		l.Close()
 		c.Close()
@@ -150,7 +150,7 @@ func TestLostConnectionIsReplaced(t *testing.T) {
 			synctest.Wait()
 		}
 		if n := l.dials.Load(); n != 5 {
-			t.Errorf("dialled %d times", n)
+			t.Errorf("dialed %d times", n)
 		}
 	})
 }

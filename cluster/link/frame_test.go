@@ -40,8 +40,8 @@ func TestInvalidRequestsCloseTheConnection(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				go c.Write(append(input, make([]byte, 16)...)) // may fail when the connection ends
-				io.Copy(io.Discard, c)                         // returns when the connection has ended
+				go c.Write(append(input, make([]byte, 16)...)) // may fail when the connection closes
+				io.Copy(io.Discard, c)                         // returns when the connection closes
 			})
 		})
 	}

@@ -109,11 +109,11 @@ func TestCallsShareOneConnection(t *testing.T) {
 				t.Fatal(err)
 			}
 			if want := fmt.Sprintf("m2 %d hello", i); string(got) != want {
-				t.Errorf("the answer is %q, expected %q", got, want)
+				t.Errorf("got response %q, want %q", got, want)
 			}
 		}
 		if n := l.dials.Load(); n != 1 {
-			t.Errorf("dialled %d times", n)
+			t.Errorf("dialed %d times", n)
 		}
 	})
 }
@@ -128,7 +128,7 @@ func TestConcurrentCallsGetTheirOwnResponses(t *testing.T) {
 				if err != nil {
 					t.Errorf("call %d: %v", i, err)
 				} else if string(got) != "m2 1 "+string(body) {
-					t.Errorf("call %d has a wrong answer", i)
+					t.Errorf("call %d got the wrong response", i)
 				}
 			})
 		}
@@ -185,10 +185,10 @@ func TestHandlerErrors(t *testing.T) {
 				var got *mail.Reply
 				if want, ok := c.want.(*mail.Reply); ok {
 					if !errors.As(err, &got) || *got != *want {
-						t.Errorf("got %#v, expected %#v", err, want)
+						t.Errorf("got %#v, want %#v", err, want)
 					}
 				} else if err != c.want {
-					t.Errorf("got %#v, expected %#v", err, c.want)
+					t.Errorf("got %#v, want %#v", err, c.want)
 				}
 			})
 		})
@@ -209,13 +209,13 @@ func TestSizeLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(b) != maxBody {
-			t.Errorf("the largest answer has %d bytes", len(b))
+			t.Errorf("the maximum-size response has %d bytes", len(b))
 		}
 		if _, err := c.Call(t.Context(), "a", 1, make([]byte, maxBody+1)); !errors.Is(err, ErrTooLarge) {
-			t.Errorf("a request that is too large returned %v", err)
+			t.Errorf("an oversized request returned %v", err)
 		}
 		if _, err := c.Call(t.Context(), "a", tooLarge, nil); err == nil || !strings.Contains(err.Error(), "too large") {
-			t.Errorf("an answer that is too large returned %v", err)
+			t.Errorf("a call with an oversized response returned %v", err)
 		}
 	})
 }
@@ -280,7 +280,7 @@ func TestNumberOfPendingCallsIsLimited(t *testing.T) {
 			calls = append(calls, startCall(t.Context(), c, 1))
 		}
 		synctest.Wait()
-		// A call that gets no slot before its deadline has sent nothing.
+		// A call that times out waiting for a slot hasn't sent anything.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		if _, err := c.Call(ctx, "a", 1, nil); !errors.Is(err, ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a call without a slot returned %v", err)
@@ -292,7 +292,7 @@ func TestNumberOfPendingCallsIsLimited(t *testing.T) {
 			}
 		}
 		if n := most.Load(); n != maxSlots {
-			t.Errorf("%d handlers were running at once, expected %d", n, maxSlots)
+			t.Errorf("%d handlers were running at once, want %d", n, maxSlots)
 		}
 	})
 }
@@ -332,7 +332,7 @@ func TestHandlerIsCanceledWithTheCaller(t *testing.T) {
 					t.Error("the handler is still running")
 				}
 				if hasDeadline.Load() != c.hasDeadline {
-					t.Errorf("the handler has a deadline: %v", hasDeadline.Load())
+					t.Errorf("handler has deadline = %v, want the opposite", hasDeadline.Load())
 				}
 			})
 		})

@@ -32,7 +32,7 @@ func TestRemovedMemberCannotCall(t *testing.T) {
 		}
 	})
 	caller := b.Open(2)
-	const name, wait = 1, 2 // kinds of requests
+	const name, wait = 1, 2 // request kinds
 	entered, ended := make(chan struct{}, 1), make(chan struct{}, 1)
 	h := func(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error) {
 		if kind == wait {
@@ -53,7 +53,7 @@ func TestRemovedMemberCannotCall(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(got) != "m2 2 hello" {
-		t.Errorf("the answer is %q", got)
+		t.Errorf("got response %q", got)
 	}
 	failed := make(chan error, 1)
 	go func() { _, err := c.Call(t.Context(), addr, wait, nil); failed <- err }()

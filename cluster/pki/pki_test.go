@@ -164,7 +164,7 @@ func TestCAKeyOpensOnlyWithItsSecretAndCertificate(t *testing.T) {
 			t.Fatalf("byte %d changed: %v", i, err)
 		}
 		if _, err := OpenCA(ca.Cert(), sealed[:i], secret); !errors.Is(err, ErrSeal) {
-			t.Fatalf("cut at %d: %v", i, err)
+			t.Fatalf("truncated at %d: %v", i, err)
 		}
 	}
 }
@@ -182,7 +182,7 @@ func TestRenewalAndWarningTimes(t *testing.T) {
 func TestCertificateIsValidOnlyWhileTheCAIs(t *testing.T) {
 	ca := newTestCA(t, "b")
 	_, csr, _ := NewRequest()
-	for _, at := range []time.Time{now.Add(CALifetime - time.Hour), now.Add(-72 * time.Hour)} { // the second one is from a slow clock
+	for _, at := range []time.Time{now.Add(CALifetime - time.Hour), now.Add(-72 * time.Hour)} { // the second is from a slow clock
 		der, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, at, CertLifetime)
 		if err != nil {
 			t.Fatal(err)
@@ -201,7 +201,7 @@ func TestExpiredCAIssuesNoCertificate(t *testing.T) {
 	_, csr, _ := NewRequest()
 	_, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now.Add(2*CALifetime), CertLifetime)
 	if err == nil {
-		t.Error("the CA has issued a certificate after its end")
+		t.Error("the CA issued a certificate after it expired")
 	}
 }
 
@@ -288,7 +288,7 @@ func TestTokenCanBeParsedAndDetectsTypingErrors(t *testing.T) {
 		t.Fatalf("%v, %v", back, err)
 	}
 	if back.Hash() != tok.Hash() {
-		t.Error("the parsed token has another hash")
+		t.Error("the parsed token has a different hash")
 	}
 	if other, _ := NewToken(pin, rand.Reader); other.Hash() == tok.Hash() {
 		t.Error("another token has the same hash")
@@ -303,7 +303,7 @@ func TestTokenCanBeParsedAndDetectsTypingErrors(t *testing.T) {
 			c = '1'
 		}
 		if _, err := ParseToken(s[:i] + string(c) + s[i+1:]); !errors.Is(err, ErrTokenTypo) {
-			t.Fatalf("typing error at %d: %v", i, err)
+			t.Fatalf("typo at %d: %v", i, err)
 		}
 	}
 	for _, invalid := range []string{"", "mailraft1", "mailraft1..", "mailraft2" + s[9:], s + ".x", strings.Repeat("a.", 500)} {
@@ -322,7 +322,7 @@ func TestPinIdentifiesTheCA(t *testing.T) {
 		t.Fatal("two CAs have the same pin, or a pin matches the wrong CA")
 	}
 	if Pin([]byte("x")) != "" || PinMatches(a.cert, "") {
-		t.Fatal("the empty pin matches")
+		t.Fatal("the empty pin matched")
 	}
 }
 
@@ -334,7 +334,7 @@ func FuzzToken(f *testing.F) {
 	f.Add(body + "." + checksum(body))
 	f.Fuzz(func(t *testing.T, s string) {
 		if tok, err := ParseToken(s); err == nil && tok.String() != strings.TrimSpace(s) {
-			t.Fatalf("%q is also %q", s, tok)
+			t.Fatalf("%q was parsed as token %q", s, tok)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func benchmarkWrite(b *testing.B, size int) {
 			return
 		}
 		defer c.Close()
-		n, _ := io.CopyBuffer(io.Discard, struct{ io.Reader }{c}, make([]byte, 64<<10)) // an error shows in n
+		n, _ := io.CopyBuffer(io.Discard, struct{ io.Reader }{c}, make([]byte, 64<<10)) // an error shows up as a short n
 		received <- n
 	}()
 	c, err := dial(here, there, port.Content)

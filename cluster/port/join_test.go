@@ -71,7 +71,7 @@ func TestJoinSendsNothingBeforeThePinIsVerified(t *testing.T) {
 				t.Error("the connection was accepted")
 			}
 			if b := <-heard; len(b) != 0 {
-				t.Errorf("the client has sent %q", b)
+				t.Errorf("the client sent %q", b)
 			}
 		})
 	}
@@ -94,12 +94,12 @@ func TestSilentConnectionsDoNotPreventJoining(t *testing.T) {
 		join()
 	}
 	if _, err := first.Read(make([]byte, 1)); err == nil {
-		t.Error("the connection that was silent for longest is still open")
+		t.Error("the longest-idle connection is still open")
 	}
 	if _, err := sendHello(join()); err != nil {
-		t.Errorf("a host cannot join: %v", err)
+		t.Errorf("join failed: %v", err)
 	}
 	if _, joins := p.Shortages(); joins.Evicted == 0 || joins.Rejected != 0 {
-		t.Errorf("%+v, want closed connections and no refused one", joins)
+		t.Errorf("got %+v, want some evicted connections and none rejected", joins)
 	}
 }

@@ -23,9 +23,9 @@ func TestPingsAreAnsweredAndNotLogged(t *testing.T) {
 
 	p.Close()
 	if strings.Contains(log.String(), "EOF") {
-		t.Errorf("pings are logged: %s", &log)
+		t.Errorf("pings were logged: %s", &log)
 	}
 	if err := port.Ping(t.Context(), "127.0.0.1:1"); !errors.Is(err, syscall.ECONNREFUSED) {
-		t.Errorf("the ping of a closed port returns %v", err)
+		t.Errorf("Ping of a closed port returned %v", err)
 	}
 }

@@ -83,7 +83,7 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 	for _, proto := range []string{port.Raft, port.Link, port.Content, port.API} {
 		echo(t, server, proto)
 	}
-	// Even if a member trusts the CA of another boundary, it must refuse its members.
+	// A member must reject members of another cluster, even if it trusts their CA.
 	trusting := a.Issue(a.Member(1), pki.CertLifetime)
 	trusting.CA = trusting.CA.Clone()
 	ca, _ := x509.ParseCertificate(other.CA.Cert())
@@ -252,15 +252,15 @@ func TestRemovedMemberIsRejectedOnBothSides(t *testing.T) {
 	one.Drop(func(id pki.Identity) bool { return id.Name == "m2" })
 	for _, c := range []net.Conn{in, out} {
 		if _, err := c.Read(make([]byte, 1)); err == nil {
-			t.Error("a connection of the removed member is still open")
+			t.Error("the removed member's connection is still open")
 		}
 	}
 	_, err = dial(two, one, port.Link)
 	if !errors.Is(err, port.ErrRejected) || !strings.Contains(err.Error(), "m2 was removed") {
-		t.Errorf("the removed member dials: %v, want the reason", err)
+		t.Errorf("dial from the removed member: got %v, want the rejection reason", err)
 	}
 	if _, err := dial(one, two, port.Link); err == nil || !strings.Contains(err.Error(), "m2 was removed") {
-		t.Errorf("another member dials the removed one: %v, want the reason", err)
+		t.Errorf("dial to the removed member: got %v, want the rejection reason", err)
 	}
 }
 
@@ -298,16 +298,16 @@ func TestRecheckClosesOnlyConnectionsOfARemovedCA(t *testing.T) {
 	creds.Store(&dropped)
 	one.Recheck()
 	if _, err := cut.Read(make([]byte, 1)); err == nil {
-		t.Error("a connection with a certificate of the old CA is still open")
+		t.Error("a connection with a certificate from the old CA is still open")
 	}
 	if _, err := sendHello(stays); err != nil {
-		t.Errorf("a connection with a certificate of the new CA was closed: %v", err)
+		t.Errorf("a connection with a certificate from the new CA was closed: %v", err)
 	}
 	if _, err := dial(two, one, port.Link); err == nil {
-		t.Error("a certificate of the old CA was accepted")
+		t.Error("a certificate from the old CA was accepted")
 	}
 	if _, err := dial(one, two, port.Link); !errors.Is(err, port.ErrCA) || !strings.Contains(err.Error(), "boundary token --replace") {
-		t.Errorf("dialling a member with an old certificate: %v, want ErrCA with the command that helps", err)
+		t.Errorf("dial to a member with an old certificate: got %v, want ErrCA with a suggested command", err)
 	}
 }
 
@@ -371,7 +371,7 @@ func TestAcceptBacklogIsLimited(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := dial(two, one, port.Raft); err != nil {
-		t.Fatalf("refused after another connection was accepted: %v", err)
+		t.Fatalf("still rejected after another connection was accepted: %v", err)
 	}
 }
 
@@ -485,7 +485,7 @@ func TestAPISpeaksHTTP1Only(t *testing.T) {
 	for _, c := range []struct {
 		name, scheme string
 		client       *http.Transport
-		want         string // empty: no answer
+		want         string // empty for no response
 	}{
 		{"our own client", "http", &http.Transport{DialContext: ours}, "HTTP/1.1 m2"},
 		{"a client that prefers HTTP/2", "https", stock(&both), "HTTP/1.1 op"},
@@ -527,7 +527,7 @@ func TestRemovedClientFailsInHandshake(t *testing.T) {
 		from := b.Open(2, func(c *port.Config) { c.Credentials = func() port.Credentials { return creds } })
 		conn, err := dial(from, server, port.API)
 		if err != nil {
-			t.Fatal(err) // with TLS 1.3, the client notices the refusal at its first read
+			t.Fatal(err) // with TLS 1.3, the client sees the rejection on its first read
 		}
 		got := ""
 		if _, err := sendHello(conn); err != nil {
@@ -597,9 +597,9 @@ func TestConnectionsOfOneClientAreLimited(t *testing.T) {
 	select {
 	case <-closed:
 	case <-time.After(time.Minute):
-		t.Fatalf("all %d connections have stayed open", tried)
+		t.Fatalf("all %d connections stayed open", tried)
 	}
 	if got, err := sendHello(connect("other")); got != "other sent hello\n" {
-		t.Errorf("another client has got %q, %v", got, err)
+		t.Errorf("another client got %q, %v", got, err)
 	}
 }

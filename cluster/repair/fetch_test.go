@@ -109,7 +109,7 @@ func TestUndeliveredMailIsFetchedFirstAfterLogReplay(t *testing.T) {
 			fetched[<-pulled] = true
 		}
 		if len(fetched) != delivered+1 {
-			t.Errorf("fetched %d of %d messages in the end", len(fetched), delivered+1)
+			t.Errorf("only fetched %d of %d messages", len(fetched), delivered+1)
 		}
 	})
 }

@@ -29,7 +29,7 @@ func TestThrottle(t *testing.T) {
 		time.Sleep(throttleAfter)
 		began := time.Now()
 		if r.yield(); time.Since(began) != 0 {
-			t.Error("pause waits although ctx has ended")
+			t.Error("yield slept although ctx was canceled")
 		}
 	})
 }
@@ -40,7 +40,7 @@ func TestRateLimiter(t *testing.T) {
 		start := time.Now()
 		for range 11 {
 			if !p.wait(t.Context(), 500) {
-				t.Fatal("wait returned false before ctx ended")
+				t.Fatal("wait returned false before ctx was canceled")
 			}
 		}
 		if took := time.Since(start); took != 5*time.Second {
@@ -49,7 +49,7 @@ func TestRateLimiter(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(100*time.Millisecond, cancel)
 		if p.wait(ctx, 1); p.wait(ctx, 1) {
-			t.Error("wait returned true after ctx had ended")
+			t.Error("wait returned true after ctx was canceled")
 		}
 	})
 }

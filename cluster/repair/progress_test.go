@@ -20,7 +20,7 @@ func listMissing(r *Repairer) (items []*missingContent) {
 // On a large member, counting the missing content takes minutes. Fetches
 // continue during that time, including for newly arrived mail.
 func TestProgressCountsEachFetchOnce(t *testing.T) {
-	const messages, old = 20, 15 // the others have arrived after the survey began
+	const messages, old = 20, 15 // the rest arrived after the survey began
 	for _, tt := range []struct {
 		name          string
 		before, after []int // the messages that are fetched before and after the survey
@@ -44,7 +44,7 @@ func TestProgressCountsEachFetchOnce(t *testing.T) {
 					r.fetchOne(items[n])
 				}
 				if got := r.Progress().Missing; got != tt.want {
-					t.Errorf("%d contents are missing, want %d", got, tt.want)
+					t.Errorf("got %d missing items, want %d", got, tt.want)
 				}
 			})
 		})
@@ -59,7 +59,7 @@ func TestOnlyTheScanProvesThatNothingIsMissing(t *testing.T) {
 		defer stop()
 		r.survey = survey{done: true}
 		if p := r.Progress(); !p.Counting {
-			t.Errorf("%+v before the scan has ended, want Counting", p)
+			t.Errorf("got %+v before the scan finished, want Counting", p)
 		}
 	})
 }
@@ -89,7 +89,7 @@ func TestOnlyUnavailableContentOfQueuedMailCountsAsUndelivered(t *testing.T) {
 		r.enqueue(&missingContent{content: mail.Content{ID: contentID(2)}, tries: 1})
 
 		if got := r.Progress().Undelivered; got != 1 {
-			t.Errorf("%d contents count as undelivered, want 1", got)
+			t.Errorf("got %d undelivered items, want 1", got)
 		}
 	})
 }

@@ -144,7 +144,7 @@ type proposals chan any
 func (p proposals) ProposeAndApply(_ context.Context, _ command.Kind, body any) (command.Result, error) {
 	select {
 	case p <- body:
-	default: // it was proposed before
+	default: // already proposed
 	}
 	return command.Result{}, nil
 }
@@ -193,7 +193,7 @@ func TestVanishedFilesAreFetched(t *testing.T) {
 					r.Content.RollAndWait()
 				}
 				if tt.isStart {
-					time.Sleep(time.Minute) // the first scrub ends, and the next one is far away
+					time.Sleep(time.Minute) // the first scrub finishes, and the next isn't due for a long time
 					stop()
 				}
 				names, _ := d.fs.List("content")
@@ -212,7 +212,7 @@ func TestVanishedFilesAreFetched(t *testing.T) {
 					}
 				}
 				if r.ScrubProgress().LastDamage == "" {
-					t.Error("the damage is not reported")
+					t.Error("the corruption wasn't reported")
 				}
 			})
 		})
@@ -249,7 +249,7 @@ func TestLostContentIsReported(t *testing.T) {
 		r.Start(&peers{t: t, to: r.Content, except: []mail.ContentID{contentID(2)}}, proposed, spawn)
 		time.Sleep(time.Minute)
 		if all, _ := r.Complete(); all != 2 {
-			t.Errorf("complete up to %d, want 2, because the third message lacks its content", all)
+			t.Errorf("complete up to %d, want 2, because the third message's content is missing", all)
 		}
 		lost, ok := (<-proposed).(command.ContentLost)
 		if !ok || len(lost.IDs) != 1 || lost.IDs[0].Index() != 3 {
@@ -276,7 +276,7 @@ func TestCorruptContentIsReplaced(t *testing.T) {
 			t.Error(err)
 		}
 		if p := r.ScrubProgress(); p.LastDamageTime == 0 || p.LastDamage == "" {
-			t.Errorf("the damage is not reported: %+v", p)
+			t.Errorf("the corruption wasn't reported: %+v", p)
 		}
 	})
 }
@@ -330,7 +330,7 @@ func TestKnownCorruptionSkipsDeliveredMessages(t *testing.T) {
 			t.Error("a delivered message was checked")
 		}
 		if !r.Progress().Counting {
-			t.Error("the progress says that no content is missing")
+			t.Error("Progress reports that no content is missing")
 		}
 
 		all, active := r.Complete()
@@ -349,7 +349,7 @@ func TestKnownCorruptionMarksNothingAsLost(t *testing.T) {
 		defer stop()
 
 		if r.Progress().Missing != 1 {
-			t.Fatal("the content of the active message is not missed")
+			t.Fatal("the active message's content wasn't reported as missing")
 		}
 		if len(proposed) > 0 {
 			t.Errorf("proposed %+v", <-proposed)
@@ -370,7 +370,7 @@ func TestKnownCorruptionPostponesSweeps(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 
 		if _, ok := r.Content.Stat(unneeded); !ok {
-			t.Error("a sweep has run")
+			t.Error("a sweep ran despite known corruption")
 		}
 	})
 }

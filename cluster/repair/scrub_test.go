@@ -86,7 +86,7 @@ func TestCorruptionTriggersFullScrub(t *testing.T) {
 
 				checkIntact(t, r)
 				if r.ScrubProgress().Urgent {
-					t.Error("the check has not ended")
+					t.Error("the urgent scrub didn't finish")
 				}
 			})
 		})
@@ -104,7 +104,7 @@ func TestUrgentScrubSurvivesRestart(t *testing.T) {
 		r, stop = d.open()
 		defer stop()
 		if !r.ScrubProgress().Urgent {
-			t.Error("the check is not reported after the restart")
+			t.Error("the urgent scrub wasn't reported after the restart")
 		}
 
 		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
@@ -122,7 +122,7 @@ func TestUrgentScrubFinishesDespiteUnrepairableContent(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		if p := r.ScrubProgress(); p.Urgent {
-			t.Errorf("the check has not ended: %+v", p)
+			t.Errorf("the urgent scrub didn't finish: %+v", p)
 		}
 	})
 }
@@ -137,7 +137,7 @@ func TestRepairedCorruptionDoesNotTriggerScrubAfterRestart(t *testing.T) {
 		r, stop = d.open()
 		defer stop()
 		if r.ScrubProgress().Urgent {
-			t.Error("the check begins again")
+			t.Error("the urgent scrub started again")
 		}
 	})
 }
@@ -159,7 +159,7 @@ func TestContentReplacedByDeliveryCountsAsRepaired(t *testing.T) {
 		time.Sleep(time.Minute)
 
 		if p := r.Progress(); p.Repaired != p.Damaged {
-			t.Errorf("%d of %d are repaired", p.Repaired, p.Damaged)
+			t.Errorf("repaired %d of %d items", p.Repaired, p.Damaged)
 		}
 	})
 }
@@ -191,7 +191,7 @@ func TestScrubSkipsLogWithKnownCorruption(t *testing.T) {
 			r.scrub.runPass()
 
 			if log.reads != want {
-				t.Errorf("known damage: %v; %d entries were read, want %d", hasKnownDamage, log.reads, want)
+				t.Errorf("known corruption: %v; read %d entries, want %d", hasKnownDamage, log.reads, want)
 			}
 		})
 	}
@@ -242,7 +242,7 @@ func TestContentOfAnUnreadableSegmentIsFetchedAgain(t *testing.T) {
 
 		checkIntact(t, r)
 		if p := r.ScrubProgress(); p.Urgent {
-			t.Errorf("the check has not ended: %+v", p)
+			t.Errorf("the urgent scrub didn't finish: %+v", p)
 		}
 	})
 }
@@ -259,7 +259,7 @@ func TestUncheckedSegmentDoesNotHoldUpTheOthers(t *testing.T) {
 		pass := r.ScrubProgress().Pass
 		time.Sleep(10 * time.Minute)
 		if got := r.ScrubProgress().Pass - pass; got != 1 {
-			t.Errorf("%d regular passes have followed, want 1", got)
+			t.Errorf("got %d routine passes afterward, want 1", got)
 		}
 	})
 }
@@ -274,16 +274,16 @@ func TestUncheckedSegmentIsReportedUntilItIsChecked(t *testing.T) {
 			t.Errorf("%d segments are unchecked, want 1", p.Unchecked)
 		}
 		if !strings.Contains(p.Error, syscall.EMFILE.Error()) {
-			t.Errorf("the error is %q", p.Error)
+			t.Errorf("got error %q", p.Error)
 		}
 		if !p.Urgent {
-			t.Error("all content counts as checked")
+			t.Error("the scrub reports that all content was checked")
 		}
 
 		fs.fails.Store(false)
 		time.Sleep(time.Minute)
 		if p := r.ScrubProgress(); p.Urgent || p.Unchecked > 0 {
-			t.Errorf("the check has not ended: %+v", p)
+			t.Errorf("the urgent scrub didn't finish: %+v", p)
 		}
 	})
 }
@@ -308,7 +308,7 @@ func TestRetryOfDeletedSegmentStaysUrgent(t *testing.T) {
 			t.Error("an urgent retry used the routine limiter")
 		}
 		if s.isUrgent() {
-			t.Error("the check has not ended")
+			t.Error("the urgent scrub didn't finish")
 		}
 	})
 }

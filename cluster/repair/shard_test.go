@@ -72,7 +72,7 @@ func TestNewMemberScansWhenItKnowsItsShard(t *testing.T) {
 				state.row.Store(&c.row)
 				time.Sleep(time.Minute)
 				if got := listStored(r, messages); !slices.Equal(got, c.want) {
-					t.Errorf("fetched the messages %v, want %v", got, c.want)
+					t.Errorf("fetched messages %v, want %v", got, c.want)
 				}
 				if all, _ := r.Complete(); all != messages {
 					t.Errorf("complete up to %d, want %d", all, messages)
@@ -94,7 +94,7 @@ func TestFoundContentIsFetchedOnlyByItsShard(t *testing.T) {
 		r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 		time.Sleep(time.Minute)
 		if got := listStored(r, 4); !slices.Equal(got, []int{0, 1}) {
-			t.Errorf("fetched the messages %v", got)
+			t.Errorf("fetched messages %v, want [0 1]", got)
 		}
 	})
 }

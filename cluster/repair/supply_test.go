@@ -15,7 +15,7 @@ func TestSupply(t *testing.T) {
 		store(t, r.Content, contentID(1))
 		absent := r.ListMissing()
 		if len(absent) != 2 {
-			t.Fatalf("absent: %v", absent)
+			t.Fatalf("got missing content %v", absent)
 		}
 		for id, c := range absent {
 			right := body(c)
@@ -31,7 +31,7 @@ func TestSupply(t *testing.T) {
 			}
 		}
 		if absent := r.ListMissing(); len(absent) != 0 {
-			t.Errorf("still absent: %v", absent)
+			t.Errorf("still missing: %v", absent)
 		}
 	})
 }

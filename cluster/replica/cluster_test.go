@@ -187,7 +187,7 @@ func (tc *testCluster) checkContent(id mail.ContentID, want []byte) {
 	for i, d := range tc.disks {
 		d.mu.Lock()
 		if s, ok := d.contents[id]; ok && !bytes.Equal(s.data, want) {
-			tc.t.Errorf("member %d has committed wrong bytes", i+1)
+			tc.t.Errorf("member %d committed the wrong bytes", i+1)
 		}
 		d.mu.Unlock()
 	}
@@ -198,7 +198,7 @@ func (tc *testCluster) checkHolders(id mail.ContentID, holders []mail.MemberID) 
 	tc.t.Helper()
 	for _, m := range holders {
 		if _, ok := tc.disks[m-1].Stat(id); !ok {
-			tc.t.Errorf("member %s is named as a holder but does not have the content", m)
+			tc.t.Errorf("member %s is listed as a holder but does not have the content", m)
 		}
 	}
 }
@@ -208,7 +208,7 @@ func (tc *testCluster) checkNoWriters() {
 	tc.t.Helper()
 	for i, d := range tc.disks {
 		if n := d.openWriters(); n != 0 {
-			tc.t.Errorf("member %d still writes %d contents", i+1, n)
+			tc.t.Errorf("member %d still has %d open writers", i+1, n)
 		}
 	}
 }

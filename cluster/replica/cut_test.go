@@ -127,7 +127,7 @@ func TestUploadSucceedsWhereverOneConnectionIsCut(t *testing.T) {
 					t.Fatalf("cut after %d bytes: %v", at, err)
 				}
 				if len(holders) < 2 {
-					t.Fatalf("cut after %d bytes: holders are %v", at, holders)
+					t.Fatalf("cut after %d bytes: got holders %v", at, holders)
 				}
 				synctest.Wait()
 				tc.checkContent(id, b)

@@ -20,7 +20,7 @@ type memoryDisk struct {
 	full       bool          // Create fails
 	damaged    bool          // reading fails in the middle
 	writeGate  chan struct{} // if set, Write waits until it is closed
-	commitGate chan struct{} // if set, each Commit waits for one element
+	commitGate chan struct{} // if set, each Commit waits to receive a value
 	commitErr  error
 	discard    bool // data is not kept
 	opens      atomic.Int64

@@ -25,8 +25,8 @@ func TestUploadWaitsForAPossibleShadowServer(t *testing.T) {
 		name      string
 		size      int
 		delay     func(*memoryDisk)
-		notNeeded time.Duration // when member 3 is taken out of service; zero: never
-		stored    bool          // by member 3, when the upload returns
+		notNeeded time.Duration // when member 3 is taken out of service; zero for never
+		stored    bool          // member 3 has the content when the upload returns
 		fails     bool
 	}{
 		{"it is slow to sync", 100, commitAfter(5 * time.Second), 0, true, false},
@@ -56,13 +56,13 @@ func TestUploadWaitsForAPossibleShadowServer(t *testing.T) {
 					t.Fatalf("the upload returned %v", err)
 				}
 				if slices.Contains(holders, 3) != c.stored {
-					t.Errorf("the holders are %v", holders)
+					t.Errorf("got holders %v", holders)
 				}
 				if c.fails && len(e.Holders) != 2 {
-					t.Errorf("the holders in the error are %v", e.Holders)
+					t.Errorf("got holders %v in the error", e.Holders)
 				}
 				if n := tc.replicas[0].count.resends.Load(); n != 0 {
-					t.Errorf("the content was sent again %d times", n)
+					t.Errorf("the content was resent %d times", n)
 				}
 				time.Sleep(time.Minute) // until the slow disk is done
 			})

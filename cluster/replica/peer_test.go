@@ -32,7 +32,7 @@ func (tc *testCluster) replaceB(id mail.MemberID, serve func(net.Conn, *decoder)
 func TestInvalidAckDoesNotCount(t *testing.T) {
 	for _, test := range []struct {
 		name     string
-		tooEarly bool // the peer answers BEGIN instead of END
+		tooEarly bool // the peer responds to BEGIN instead of END
 		change   func(*frame)
 	}{
 		{"wrong checksum", false, func(f *frame) { f.sum++ }},
@@ -71,7 +71,7 @@ func TestInvalidAckDoesNotCount(t *testing.T) {
 						t.Errorf("%d bytes: Close returned %v", size, err)
 					}
 					if slices.Contains(u.Holders(), 2) {
-						t.Errorf("%d bytes: the peer is named as a holder", size)
+						t.Errorf("%d bytes: the peer is listed as a holder", size)
 					}
 				}
 			})
@@ -133,7 +133,7 @@ func TestMemberWithWrongIDIsExcluded(t *testing.T) {
 		tc := newTestCluster(t, 3, nil)
 		synctest.Wait()
 		tc.mu.Lock()
-		tc.peers[1].ID = 77 // in the state only: member b still has its old id
+		tc.peers[1].ID = 77 // only in the state; member b keeps its old ID
 		tc.mu.Unlock()
 		time.Sleep(5 * time.Second)
 		_, _, holders, err := uploadContent(tc.replicas[0], newID(), randomBytes(10), 10)
@@ -141,7 +141,7 @@ func TestMemberWithWrongIDIsExcluded(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1, 3}) {
-			t.Errorf("the holders are %v", holders)
+			t.Errorf("got holders %v", holders)
 		}
 		for _, p := range tc.replicas[0].Stats().Peers {
 			if p.ID != 3 && p.Connected {
@@ -198,7 +198,7 @@ func TestPeerWithHangingDiskIsDisconnected(t *testing.T) {
 		}
 		time.Sleep(9 * time.Second)
 		if tc.replicas[0].count.redials.Load() == 0 {
-			t.Error("the connection has not ended")
+			t.Error("the connection is still open")
 		}
 		close(gate)
 		time.Sleep(10 * time.Second)
@@ -212,17 +212,17 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	b := newSmallBuffer()
 	for range 4 {
 		if s.queueData(to, b) != frameQueued {
-			t.Fatal("the queue is full too early")
+			t.Fatal("the queue filled up too early")
 		}
 	}
 	if s.queueData(to, b) != queueFull {
 		t.Fatal("the queue has no limit")
 	}
 	if s.markOrCheckSlow(false) {
-		t.Fatal("the peer has no grace before an upload has used it up")
+		t.Fatal("the peer was marked slow before any upload exhausted its grace period")
 	}
 	if !s.markOrCheckSlow(true) {
-		t.Fatal("the peer has grace after an upload has used it up")
+		t.Fatal("the peer wasn't marked slow after an upload exhausted its grace period")
 	}
 	items := s.takeQueue(nil)
 	for i, want := range []bool{true, false, false, false} {
@@ -234,6 +234,6 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	select {
 	case <-to.wake:
 	default:
-		t.Error("the target was not woken when there was room")
+		t.Error("the target wasn't woken when space became available")
 	}
 }

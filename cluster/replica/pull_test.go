@@ -46,14 +46,14 @@ func TestPullStoresTheContent(t *testing.T) {
 			synctest.Wait()
 			b := randomBytes(size)
 			c := tc.store(2, b)
-			for range 2 { // the second time it is stored already
+			for range 2 { // the second time, it's already stored
 				if err := tc.replicas[0].Pull(t.Context(), c); err != nil {
 					t.Fatalf("%d bytes: %v", size, err)
 				}
 			}
 			tc.checkContent(c.ID, b)
 			if got, _ := tc.disks[0].Stat(c.ID); got != c {
-				t.Errorf("%d bytes: stored %+v, expected %+v", size, got, c)
+				t.Errorf("%d bytes: stored %+v, want %+v", size, got, c)
 			}
 			tc.checkNoWriters()
 		})
@@ -72,7 +72,7 @@ func TestPullTakesAnUnknownNotAfterFromThePeer(t *testing.T) {
 				t.Fatalf("%d bytes: %v", size, err)
 			}
 			if got, _ := tc.disks[0].Stat(c.ID); got != c {
-				t.Errorf("%d bytes: stored %+v, expected %+v", size, got, c)
+				t.Errorf("%d bytes: stored %+v, want %+v", size, got, c)
 			}
 		})
 	}
@@ -82,7 +82,7 @@ func TestPullTriesTheNextPeer(t *testing.T) {
 	b := randomBytes(300_000)
 	for _, test := range []struct {
 		name    string
-		prepare func(tc *testCluster, c mail.Content) // makes the first peer useless
+		prepare func(tc *testCluster, c mail.Content) // makes the first peer unusable
 		damaged bool
 	}{
 		{"content is missing", func(*testCluster, mail.Content) {}, false},
@@ -101,7 +101,7 @@ func TestPullTriesTheNextPeer(t *testing.T) {
 				c := tc.store(2, b)
 				test.prepare(tc, c)
 				own := tc.disks[0]
-				for range 24 { // because the order of the peers is random
+				for range 24 { // peers are tried in random order
 					if err := tc.replicas[0].Pull(t.Context(), c); err != nil {
 						t.Fatal(err)
 					}
@@ -110,7 +110,7 @@ func TestPullTriesTheNextPeer(t *testing.T) {
 				}
 				tc.checkNoWriters()
 				if _, ok := reported.Load(c.ID); ok != test.damaged {
-					t.Errorf("damage reported: %v, expected %v", ok, test.damaged)
+					t.Errorf("corruption reported = %v, want %v", ok, test.damaged)
 				}
 			})
 		})
@@ -124,7 +124,7 @@ func (tc *testCluster) checkFirstMember(id mail.ContentID, want []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !bytes.Equal(d.contents[id].data, want) {
-		tc.t.Error("member 1 has committed wrong bytes")
+		tc.t.Error("member 1 committed the wrong bytes")
 	}
 }
 
@@ -151,13 +151,13 @@ func TestPullErrors(t *testing.T) {
 				test.prepare(tc, c)
 				err := tc.replicas[0].Pull(t.Context(), c)
 				if !errors.Is(err, test.want) {
-					t.Errorf("Pull returned %v, expected %v", err, test.want)
+					t.Errorf("Pull returned %v, want %v", err, test.want)
 				}
 				if test.want != ErrNotFound && errors.Is(err, ErrNotFound) {
 					t.Errorf("Pull returned ErrNotFound too: %v", err)
 				}
 				if c := &tc.replicas[0].count; c.pulls.Load() != 1 || c.pullsFailed.Load() != 1 {
-					t.Errorf("%d pulls and %d failures are counted", c.pulls.Load(), c.pullsFailed.Load())
+					t.Errorf("counted %d pulls and %d failures", c.pulls.Load(), c.pullsFailed.Load())
 				}
 				tc.checkNoWriters()
 			})
@@ -184,7 +184,7 @@ func TestConcurrentPullsShareOneTransfer(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		wg.Go(func() {
 			if err := tc.replicas[0].Pull(ctx, c); !errors.Is(err, context.Canceled) {
-				t.Errorf("the cancelled call returned %v", err)
+				t.Errorf("the canceled call returned %v", err)
 			}
 		})
 		synctest.Wait()
@@ -263,12 +263,12 @@ func TestNumberOfPullsIsLimited(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := tc.disks[0].openWriters(); n != 3 {
-			t.Errorf("%d pulls run at once, expected 3", n)
+			t.Errorf("got %d concurrent pulls, want 3", n)
 		}
 		close(gate)
 		wg.Wait()
 		if n := tc.idleConns(); n != 3 {
-			t.Errorf("%d connections are kept, expected 3", n)
+			t.Errorf("got %d idle connections, want 3", n)
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
@@ -299,7 +299,7 @@ func TestPullSucceedsAfterACutConnection(t *testing.T) {
 				idle.conn.Close()
 			}
 			if err := tc.replicas[0].Pull(t.Context(), tc.store(1, b)); err != nil {
-				t.Fatalf("the idle connections are dead: %v", err)
+				t.Fatalf("Pull failed after the idle connections died: %v", err)
 			}
 		})
 	}
@@ -333,14 +333,14 @@ func checkStored(t *testing.T, s *content.Store, c mail.Content, want []byte) {
 	}
 	defer r.Close()
 	if r.Content() != c {
-		t.Errorf("stored %+v, expected %+v", r.Content(), c)
+		t.Errorf("stored %+v, want %+v", r.Content(), c)
 	}
 	got, err := io.ReadAll(r)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, want) {
-		t.Errorf("the %d stored bytes are not the %d expected ones", len(got), len(want))
+		t.Errorf("the %d stored bytes differ from the %d expected", len(got), len(want))
 	}
 }
 

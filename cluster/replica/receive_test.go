@@ -30,7 +30,7 @@ func dialAsPeer(t *testing.T, tc *testCluster) *testPeer {
 		t.Fatal(err)
 	}
 	if h.from != 1 || h.to != 9 {
-		t.Fatalf("the answer to the hello is %+v", h)
+		t.Fatalf("got hello response %+v", h)
 	}
 	return p
 }
@@ -100,7 +100,7 @@ func TestReceiverResponses(t *testing.T) {
 		} {
 			p.send(test.frames...)
 			if f := p.nextResponse(); f.kind != test.kind || f.reason != test.reason {
-				t.Errorf("%s: the answer is %+v, expected kind %d and reason %d", test.name, f, test.kind, test.reason)
+				t.Errorf("%s: got response %+v, want kind %d and reason %d", test.name, f, test.kind, test.reason)
 			}
 		}
 	})
@@ -119,24 +119,24 @@ func TestReceiverDropsTheIdlestOfTooManyUploads(t *testing.T) {
 		active, idle, last := newID(), newID(), newID()
 		p.send(beginFrame(active), beginFrame(idle), dataFrame(active, b), beginFrame(last))
 		if f := p.nextResponse(); f.kind != kindNack || f.reason != reasonBusy || f.id != idle {
-			t.Errorf("the answer is %+v, expected that %s is busy", f, idle)
+			t.Errorf("got response %+v, want a busy NACK for %s", f, idle)
 		}
 		p.send(putFrame(newID(), c, b))
 		if f := p.nextResponse(); f.kind != kindAck {
-			t.Errorf("a PUT is not accepted while too many uploads are open: %+v", f)
+			t.Errorf("a PUT was rejected at the limit on open uploads: %+v", f)
 		}
 		p.send(dataFrame(idle, b), endFrame(idle, c)) // late frames, which must be ignored
 		synctest.Wait()
 		if n := tc.replicas[0].incomingUploads.Load(); n != 2 {
-			t.Errorf("%d uploads are open, expected 2", n)
+			t.Errorf("got %d open uploads, want 2", n)
 		}
 		if n := tc.disks[0].openWriters(); n != 2 {
-			t.Errorf("%d contents are being written, expected 2", n)
+			t.Errorf("got %d open writers, want 2", n)
 		}
 		p.conn.Close()
 		synctest.Wait()
 		if n := tc.replicas[0].incomingUploads.Load(); n != 0 {
-			t.Errorf("%d uploads are open after the connection has ended", n)
+			t.Errorf("%d uploads are still open after the connection closed", n)
 		}
 		tc.checkNoWriters()
 	})
@@ -191,10 +191,10 @@ func TestWrongHelloIsRejectedAfterResponse(t *testing.T) {
 					t.Fatal(err)
 				}
 				if answer.version != version || answer.from != 1 {
-					t.Errorf("the answer is %+v", answer)
+					t.Errorf("got response %+v", answer)
 				}
 				if _, err := d.next(); err == nil {
-					t.Error("the connection stays open")
+					t.Error("the connection is still open")
 				}
 			})
 		})
@@ -230,7 +230,7 @@ func FuzzDecoder(f *testing.F) {
 			encoded = fr.append(encoded)
 		}
 		if !bytes.HasPrefix(b, encoded) {
-			t.Fatal("the decoded frames are encoded to other bytes")
+			t.Fatal("re-encoding the decoded frames gave different bytes")
 		}
 	})
 }

@@ -25,11 +25,11 @@ func TestSlowPeerIsLeftOut(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1, 2}) {
-			t.Errorf("the holders are %v", holders)
+			t.Errorf("got holders %v", holders)
 		}
 		s := tc.replicas[0].Stats()
 		if s.Dropped != 1 {
-			t.Errorf("%d peers were left out", s.Dropped)
+			t.Errorf("dropped %d peers", s.Dropped)
 		}
 		if n := s.Peers[1].QueuedBytes; n > 1<<20 {
 			t.Errorf("%d bytes are queued for the slow peer", n)
@@ -37,7 +37,7 @@ func TestSlowPeerIsLeftOut(t *testing.T) {
 		close(gate)
 		synctest.Wait()
 		if got := u.Holders(); len(got) != 2 {
-			t.Errorf("the holders after a while are %v", got)
+			t.Errorf("eventually got holders %v", got)
 		}
 		tc.checkNoWriters()
 		tc.checkContent(id, b)
@@ -48,7 +48,7 @@ func TestSlowPeerIsLeftOut(t *testing.T) {
 		}
 		synctest.Wait()
 		if got := u.Holders(); len(got) != 3 {
-			t.Errorf("the holders of the next upload are %v", got)
+			t.Errorf("next upload: got holders %v", got)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestPeersOfEqualSpeedAreNotLeftOut(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		if got := u.Holders(); len(got) != 3 {
-			t.Errorf("the holders are %v", got)
+			t.Errorf("got holders %v", got)
 		}
 		if tc.replicas[0].count.waits.Load() == 0 {
 			t.Error("the client was not slowed down")
@@ -99,7 +99,7 @@ func TestUploadWaitsForASlowPeerThatIsNeeded(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		select {
 		case err := <-done:
-			t.Fatalf("the upload ended without the peer: %v", err)
+			t.Fatalf("the upload finished without the peer: %v", err)
 		default:
 		}
 		close(gate)
@@ -127,13 +127,13 @@ func TestFrozenPeerDoesNotDelayAnUpload(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1, 2}) {
-			t.Errorf("the holders are %v", holders)
+			t.Errorf("got holders %v", holders)
 		}
 		if d := time.Since(begun); d != 0 {
 			t.Errorf("the upload waited %s", d)
 		}
 		if !tc.replicas[0].Stats().Peers[1].Connected {
-			t.Error("the frozen peer was disconnected at once")
+			t.Error("the frozen peer was disconnected immediately")
 		}
 		time.Sleep(7 * time.Second)
 		peers := tc.replicas[0].Stats().Peers
@@ -184,8 +184,8 @@ func TestIdleConnectionStaysOpen(t *testing.T) {
 		time.Sleep(time.Hour)
 		for i, r := range tc.replicas {
 			s := r.Stats()
-			if n := r.count.redials.Load(); n > 3 { // some at the start, before all members listen
-				t.Errorf("member %d has reconnected %d times", i+1, n)
+			if n := r.count.redials.Load(); n > 3 { // a few at startup, before all members are listening
+				t.Errorf("member %d reconnected %d times", i+1, n)
 			}
 			if !s.Peers[0].Connected || !s.Peers[1].Connected {
 				t.Errorf("member %d is not connected to both peers", i+1)
@@ -205,12 +205,12 @@ func TestPeerReconnectsWhenItsDiskWorksAgain(t *testing.T) {
 		}
 		time.Sleep(8 * time.Second)
 		if tc.replicas[0].count.redials.Load() == 0 {
-			t.Error("the connection to the peer has not ended")
+			t.Error("the connection to the peer is still open")
 		}
 		close(gate)
 		time.Sleep(10 * time.Second)
 		if !tc.replicas[0].Stats().Peers[1].Connected {
-			t.Error("the peer is not connected again")
+			t.Error("the peer didn't reconnect")
 		}
 	})
 }
@@ -241,7 +241,7 @@ func TestSlowUploadsDoNotBlockOthers(t *testing.T) {
 			t.Errorf("another upload: %v", err)
 		}
 		if len(holders) < 2 {
-			t.Errorf("another upload: the holders are %v", holders)
+			t.Errorf("another upload: got holders %v", holders)
 		}
 		if d := time.Since(begun); d != 0 {
 			t.Errorf("another upload waited %s", d)
@@ -258,7 +258,7 @@ func TestSlowUploadsDoNotBlockOthers(t *testing.T) {
 				t.Errorf("Close of a slow upload: %v", err)
 			}
 			if len(holders) < 2 {
-				t.Errorf("slow upload: the holders are %v", holders)
+				t.Errorf("slow upload: got holders %v", holders)
 			}
 		}
 	})

@@ -50,7 +50,7 @@ func TestStandInStoresOnlyWhatTheShardCannot(t *testing.T) {
 		away    []string
 		full    []int // indexes of disks
 		suffice func([]mail.MemberID) bool
-		want    []mail.MemberID // 3 is a member of another shard, and 4 the witness
+		want    []mail.MemberID // 3 is in another shard, and 4 is the witness
 	}{
 		{name: "the shard is well", suffice: anyTwo, want: []mail.MemberID{1, 2}},
 		{name: "b is away", away: []string{"b"}, suffice: anyTwo, want: []mail.MemberID{1, 3}},
@@ -71,7 +71,7 @@ func TestStandInStoresOnlyWhatTheShardCannot(t *testing.T) {
 						t.Fatal(err)
 					}
 					if got := tc.membersWith(id); !slices.Equal(got, c.want) {
-						t.Errorf("%d bytes are on the members %v, want %v", size, got, c.want)
+						t.Errorf("%d bytes: stored on members %v, want %v", size, got, c.want)
 					}
 					tc.checkContent(id, b)
 				}
@@ -93,7 +93,7 @@ func TestStandInsShareTheLoad(t *testing.T) {
 		}
 		for _, id := range []mail.MemberID{3, 4, 5} {
 			if stored[id] != 10 {
-				t.Errorf("member %s has stored %d of 30 contents", id, stored[id])
+				t.Errorf("member %s stored %d of 30 uploads", id, stored[id])
 			}
 		}
 	})
@@ -111,7 +111,7 @@ func TestSlowStandInGetsTheContentFromTheFirstByte(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := tc.replicas[0].count.resends.Load(); n != 0 {
-			t.Errorf("the content was sent again %d times", n)
+			t.Errorf("the content was resent %d times", n)
 		}
 	})
 }
@@ -140,7 +140,7 @@ func TestStandInReplacesAPeerThatFreezesDuringTheUpload(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1, 3}) {
-			t.Errorf("the holders are %v", holders)
+			t.Errorf("got holders %v", holders)
 		}
 		tc.checkContent(id, bytes.Repeat(half, 2))
 	})
@@ -174,7 +174,7 @@ func (c *stoppedConn) Close() error { return errors.Join(c.Conn.Close(), c.unrea
 // would be too short.
 func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	const size, commitTimeout = 32 << 20, 10 * time.Second
@@ -210,10 +210,10 @@ func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) 
 					t.Fatal(err)
 				}
 				if !slices.Equal(holders, []mail.MemberID{1, 3}) {
-					t.Errorf("the holders are %v", holders)
+					t.Errorf("got holders %v", holders)
 				}
 				if n := tc.replicas[0].count.resends.Load(); n != 1 {
-					t.Errorf("the content was sent again %d times", n)
+					t.Errorf("the content was resent %d times", n)
 				}
 				tc.checkHolders(id, holders)
 				tc.checkContent(id, b)
@@ -258,7 +258,7 @@ func TestStandInReplacesAPeerWhoseDiskHangs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1, 3}) {
-			t.Errorf("the holders are %v", holders)
+			t.Errorf("got holders %v", holders)
 		}
 	})
 }
@@ -289,7 +289,7 @@ func TestPullTriesOwnShardFirst(t *testing.T) {
 		tc.disks[0].set(func() { clear(tc.disks[0].contents) })
 		tc.net.setHook(func(_, to string, c net.Conn) (net.Conn, error) {
 			if to == "c" {
-				t.Error("the witness was asked")
+				t.Error("the witness was contacted")
 			}
 			return c, nil
 		})

@@ -53,7 +53,7 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 // the wrong bytes.
 func TestHoldersAreAccurateWhileConnectionsDrop(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	var memory []*memoryDisk
@@ -84,7 +84,7 @@ func TestHoldersAreAccurateWhileConnectionsDrop(t *testing.T) {
 				succeeded.Add(1)
 				for _, m := range holders {
 					if _, ok := memory[m-1].Stat(id); !ok {
-						t.Errorf("member %s is named as a holder but does not have the content", m)
+						t.Errorf("member %s is listed as a holder but does not have the content", m)
 					}
 				}
 			}
@@ -101,7 +101,7 @@ func TestHoldersAreAccurateWhileConnectionsDrop(t *testing.T) {
 		d.mu.Lock()
 		for id, s := range d.contents {
 			if !bytes.Equal(s.data, uploaded[id]) {
-				t.Errorf("member %d has committed wrong bytes", i+1)
+				t.Errorf("member %d committed the wrong bytes", i+1)
 			}
 		}
 		d.mu.Unlock()

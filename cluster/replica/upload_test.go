@@ -28,20 +28,20 @@ func TestAllMembersGetTheSameBytes(t *testing.T) {
 						t.Fatal(err)
 					}
 					if c.Size != int64(size) {
-						t.Errorf("the size is %d", c.Size)
+						t.Errorf("got size %d", c.Size)
 					}
 					if len(holders) < 2 {
-						t.Errorf("Close returned the holders %v", holders)
+						t.Errorf("Close returned holders %v", holders)
 					}
 					synctest.Wait()
 					if got := u.Holders(); !slices.Equal(got, []mail.MemberID{1, 2, 3}) {
-						t.Fatalf("the holders after a while are %v", got)
+						t.Fatalf("eventually got holders %v", got)
 					}
 					tc.checkContent(id, b)
 					tc.checkNoWriters()
 					for i, d := range tc.disks {
 						if got := d.contents[id].Content; got != c {
-							t.Errorf("member %d has %+v, expected %+v", i+1, got, c)
+							t.Errorf("member %d has %+v, want %+v", i+1, got, c)
 						}
 					}
 				})
@@ -56,7 +56,7 @@ func TestUploadWithContentStore(t *testing.T) {
 		defer s.Close()
 		tc := newTestCluster(t, 3, nil)
 		defer tc.close()
-		// Replace member c by one with a content store.
+		// Replace member c with one that has a real content store.
 		c := tc.peers[2]
 		tc.mu.Lock()
 		tc.peers = tc.peers[:2]
@@ -81,14 +81,14 @@ func TestUploadWithContentStore(t *testing.T) {
 			}
 			synctest.Wait()
 			if len(in.Holders()) != 3 || len(out.Holders()) != 3 {
-				t.Fatalf("%d bytes: the holders are %v and %v", size, in.Holders(), out.Holders())
+				t.Fatalf("%d bytes: got holders %v and %v", size, in.Holders(), out.Holders())
 			}
 			tc.checkContent(sent.ID, b)
 			checkStored(t, s, sent, b)
 			checkStored(t, s, received, b)
 		}
 		if _, err := NewDisk(s).Open(newID()); !errors.Is(err, ErrNotFound) {
-			t.Errorf("Open of an unknown content returned %v", err)
+			t.Errorf("Open of unknown content returned %v", err)
 		}
 	})
 }
@@ -104,7 +104,7 @@ func TestWriteFailsWithoutMajority(t *testing.T) {
 			t.Fatalf("Write returned %v", err)
 		}
 		if len(e.Missing) != 2 || e.Missing[0].Name != "b" {
-			t.Errorf("the missing voters are %+v", e.Missing)
+			t.Errorf("got missing voters %+v", e.Missing)
 		}
 		if d := time.Since(begun); d != 30*time.Second {
 			t.Errorf("Write waited %s", d)
@@ -130,13 +130,13 @@ func TestCloseNamesTheMissingVoters(t *testing.T) {
 			t.Fatalf("Close returned %v", err)
 		}
 		if want := "too few voters have the content; missing: b (not connected), c (not connected)"; e.Error() != want {
-			t.Errorf("the error is %q, expected %q", e, want)
+			t.Errorf("got error %q, want %q", e, want)
 		}
 		if c.Size != 100 {
-			t.Errorf("the size is %d", c.Size)
+			t.Errorf("got size %d", c.Size)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1}) || !slices.Equal(e.Holders, holders) {
-			t.Errorf("the holders are %v, in the error %v", holders, e.Holders)
+			t.Errorf("got holders %v, and %v in the error", holders, e.Holders)
 		}
 		u.Abort()
 	})
@@ -153,19 +153,19 @@ func TestUploadWithFullDisks(t *testing.T) {
 				t.Fatalf("%d bytes, one full disk: %v", size, err)
 			}
 			if !slices.Equal(holders, []mail.MemberID{1, 3}) {
-				t.Errorf("%d bytes, one full disk: the holders are %v", size, holders)
+				t.Errorf("%d bytes, one full disk: got holders %v", size, holders)
 			}
 			tc.disks[2].set(func() { tc.disks[2].full = true })
 			begun := time.Now()
 			if _, _, _, err = uploadContent(tc.replicas[0], newID(), randomBytes(size), 1000); !errors.Is(err, ErrNoMajority) {
-				t.Errorf("%d bytes, two full disks: the error is %v", size, err)
+				t.Errorf("%d bytes, two full disks: got error %v", size, err)
 			}
 			if d := time.Since(begun); d != 0 {
 				t.Errorf("%d bytes, two full disks: the upload waited %s", size, d)
 			}
 			tc.disks[0].set(func() { tc.disks[0].full = true })
 			if _, err := tc.replicas[0].Begin(newID()); !errors.Is(err, ErrFull) {
-				t.Errorf("own disk full: Begin returned %v", err)
+				t.Errorf("local disk full: Begin returned %v", err)
 			}
 		})
 	}
@@ -179,7 +179,7 @@ func TestUploadFailsIfLocalDiskFails(t *testing.T) {
 		tc.disks[0].set(func() { tc.disks[0].commitErr = errBroken })
 		_, _, _, err := uploadContent(tc.replicas[0], newID(), randomBytes(100), 100)
 		if !errors.Is(err, errBroken) {
-			t.Errorf("the error is %v", err)
+			t.Errorf("got error %v", err)
 		}
 		if errors.Is(err, ErrNoMajority) {
 			t.Errorf("the error blames the peers: %v", err)
@@ -202,10 +202,10 @@ func TestAbortDiscardsTheContentEverywhere(t *testing.T) {
 		u.Write(randomBytes(200_000))
 		synctest.Wait()
 		if tc.disks[1].openWriters() != 1 {
-			t.Fatal("the peer has received nothing before Close")
+			t.Fatal("the peer received nothing before Close")
 		}
 		u.Abort()
-		u.Abort() // must not do anything
+		u.Abort() // must be a no-op
 		synctest.Wait()
 		tc.checkNoWriters()
 		if _, _, _, err := uploadContent(tc.replicas[0], id, randomBytes(10), 10); err != nil {
@@ -229,11 +229,11 @@ func TestOnlyVotersCount(t *testing.T) {
 		// Three of five members get the content, but only one of three voters.
 		_, u, _, err := uploadContent(tc.replicas[0], newID(), randomBytes(100), 100)
 		if !errors.Is(err, ErrNoMajority) {
-			t.Fatalf("the error is %v", err)
+			t.Fatalf("got error %v", err)
 		}
 		synctest.Wait()
 		if got := u.Holders(); len(got) != 3 {
-			t.Errorf("the holders are %v", got)
+			t.Errorf("got holders %v", got)
 		}
 	})
 }
@@ -259,7 +259,7 @@ func TestVotersAtTheTimeOfCloseCount(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Contains(holders, 4) {
-			t.Errorf("the new voter is missing in the holders %v", holders)
+			t.Errorf("the new voter is missing from holders %v", holders)
 		}
 	})
 }
@@ -272,7 +272,7 @@ func TestUploadOfSingleMember(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(holders, []mail.MemberID{1}) {
-			t.Errorf("the holders are %v", holders)
+			t.Errorf("got holders %v", holders)
 		}
 	})
 }
@@ -293,10 +293,10 @@ func TestCloseWaitsForExtraHolders(t *testing.T) {
 				t.Fatal(err)
 			}
 			if len(holders) != wantHolders {
-				t.Errorf("the holders are %v, expected %d", holders, wantHolders)
+				t.Errorf("got holders %v, want %d", holders, wantHolders)
 			}
 			if d := time.Since(begun); d != wantTime {
-				t.Errorf("Close waited %s, expected %s", d, wantTime)
+				t.Errorf("Close waited %s, want %s", d, wantTime)
 			}
 		}
 		upload(2, 2*time.Second)

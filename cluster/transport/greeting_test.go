@@ -35,7 +35,7 @@ func (g byteGreeter) exchange(c net.Conn) error {
 func TestNoRequestWithoutAGreeting(t *testing.T) {
 	for _, c := range []struct {
 		name    string
-		greeter byteGreeter // of the dialling side; the other one has 1
+		greeter byteGreeter // for the dialing side; the accepting side uses 1
 		refused bool
 	}{
 		{"both accept", 1, false},

@@ -133,7 +133,7 @@ func commit(t *testing.T, nodes []*testNode, data string) {
 			}
 		}
 		select {
-		case <-time.After(10 * time.Millisecond): // there may be no leader at the moment
+		case <-time.After(10 * time.Millisecond): // there may be no leader right now
 		case <-t.Context().Done():
 			t.Fatal("the entry was not committed")
 		}

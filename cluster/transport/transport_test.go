@@ -87,13 +87,13 @@ func TestHeartbeatsDoNotUseFastPath(t *testing.T) {
 		}
 		rpc.Respond(&raft.AppendEntriesResponse{Term: 9}, nil)
 	case err := <-done:
-		t.Fatalf("the heartbeat was answered without the consumer: %v", err)
+		t.Fatalf("the heartbeat got a response without reaching the consumer: %v", err)
 	}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	if resp.Term != 9 {
-		t.Errorf("the answer is %+v", resp)
+		t.Errorf("got response %+v", resp)
 	}
 }
 
@@ -106,8 +106,8 @@ func TestTransferDoesNotWaitForAFrozenPeer(t *testing.T) {
 	done := make(chan error, 1)
 	transfer := func() { done <- two.TimeoutNow("1", one.LocalAddr(), req, new(raft.TimeoutNowResponse)) }
 
-	// First a successful call, so that the second one does not need to connect. On a
-	// busy machine, connecting can take longer than the timeout.
+	// Make a successful call first, so that the second doesn't need to connect. On
+	// a busy machine, connecting can take longer than the timeout.
 	begun := time.Now()
 	for err := errors.ErrUnsupported; err != nil; {
 		if time.Since(begun) > time.Minute {
@@ -125,14 +125,14 @@ func TestTransferDoesNotWaitForAFrozenPeer(t *testing.T) {
 	}
 
 	go transfer()
-	rpc := <-one.Consumer() // it is not answered for now
+	rpc := <-one.Consumer() // don't respond yet
 	select {
 	case err := <-done:
 		if err == nil {
-			t.Error("the call succeeded without an answer")
+			t.Error("the call succeeded without a response")
 		}
 	case <-time.After(rpcTimeout / 2):
-		t.Error("the call waits for the peer")
+		t.Error("the call is still waiting for the peer")
 	}
 	rpc.Respond(&raft.TimeoutNowResponse{}, nil)
 }
@@ -148,7 +148,7 @@ func TestCloseDropsIdleConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := requestVote(two, one); err == nil {
-		t.Error("a request was answered after Close")
+		t.Error("a request got a response after Close")
 	}
 	if err := one.(io.Closer).Close(); err != nil {
 		t.Errorf("the second Close returned %v", err)
@@ -167,7 +167,7 @@ func TestInvalidRequestClosesTheConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Write(bytes.Repeat([]byte{0xee}, 100))
-	// Copy returns only when the connection has ended, be it with an error.
+	// Copy only returns once the connection has closed, possibly with an error.
 	if _, err := io.Copy(io.Discard, c); err != nil && !errors.Is(err, net.ErrClosed) {
 		t.Log(err)
 	}
