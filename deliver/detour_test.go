@@ -22,12 +22,12 @@ func TestMailDoesNotBounceWhileOtherMembersCanReachDestination(t *testing.T) {
 		w.add("DB1", 1, func(j *Job) { j.Expires = j.Accepted })
 		advance(10 * time.Minute)
 		if got := w.results(); got[mail.Expired] != 0 || got[mail.Deferred] == 0 {
-			t.Fatalf("outcomes while another member reaches the server: %v", got)
+			t.Fatalf("got outcomes while another member could reach the server: %v", got)
 		}
 		isDownForAll.Store(true)
 		advance(10 * time.Minute)
 		if got := w.results(); got[mail.Expired] != 1 {
-			t.Errorf("outcomes after no member reaches the server: %v", got)
+			t.Errorf("unexpected outcomes once no member could reach the server: %v", got)
 		}
 	})
 }
@@ -63,7 +63,7 @@ func TestInterruptStalledOnlyAffectsDeliveriesThatCanBeHandedOver(t *testing.T) 
 				d.InterruptStalled(c.key)
 				advance(time.Second)
 				if hasEnded := w.results()[mail.Deferred] == 1; hasEnded != c.wantsEnd {
-					t.Errorf("the delivery has ended: %v, want %v", hasEnded, c.wantsEnd)
+					t.Errorf("delivery ended = %v, want %v", hasEnded, c.wantsEnd)
 				}
 			})
 		})

@@ -34,17 +34,17 @@ func TestPendingDSNsAreSentInOneMessage(t *testing.T) {
 		addPendingDSNs(w)
 		advance(time.Second)
 		if w.waiting(string(mail.DSNQueue)) != 0 {
-			t.Error("the notices are still pending")
+			t.Error("the DSNs are still pending")
 		}
 		if len(w.texts) != 1 || len(w.reports) != 1 {
-			t.Fatalf("%d notices, %d reports, want one of each", len(w.texts), len(w.reports))
+			t.Fatalf("%d DSNs, %d reports, want one of each", len(w.texts), len(w.reports))
 		}
 		r := w.reports[0]
 		if len(r.Notified) != 4 {
 			t.Errorf("reported events %+v, want 4", r.Notified)
 		}
 		if r.StatusDSN == nil {
-			t.Fatal("the report has no notice")
+			t.Fatal("the report has no DSN")
 		}
 		if e := r.StatusDSN.Envelope; e.ReversePath != "" || e.Recipients[0] != "sender@example.org" {
 			t.Errorf("envelope %+v", e)
@@ -57,7 +57,7 @@ func TestPendingDSNsAreSentInOneMessage(t *testing.T) {
 			"Final-Recipient: rfc822; g@example.test\r\nAction: expanded",
 		} {
 			if !strings.Contains(w.texts[0], want) {
-				t.Errorf("no %q in %s", want, w.texts[0])
+				t.Errorf("missing %q in %s", want, w.texts[0])
 			}
 		}
 	})
@@ -77,15 +77,15 @@ func TestDeliveriesDoNotWaitForDSNs(t *testing.T) {
 			t.Error("the message was not delivered")
 		}
 		if n := w.waiting(string(mail.DSNQueue)); n != 5 {
-			t.Errorf("%d messages have pending notices, want 5", n)
+			t.Errorf("%d messages have pending DSNs, want 5", n)
 		}
 		w.set(func() { w.upload = nil })
 		advance(2 * time.Minute)
 		if n := w.waiting(string(mail.DSNQueue)); n != 0 {
-			t.Errorf("%d messages have pending notices after they can be stored", n)
+			t.Errorf("%d messages still have pending DSNs after storage recovered", n)
 		}
 		if len(w.texts) != 5 {
-			t.Errorf("%d notices, want 5", len(w.texts))
+			t.Errorf("%d DSNs, want 5", len(w.texts))
 		}
 	})
 }
@@ -99,7 +99,7 @@ func TestDSNThatStaysPendingIsRarelyRepeated(t *testing.T) {
 		addPendingDSNs(w)
 		advance(10 * time.Minute)
 		if n := len(w.texts); n < 2 || n > 20 {
-			t.Errorf("%d notices in ten minutes", n)
+			t.Errorf("%d DSNs in ten minutes", n)
 		}
 	})
 }
@@ -111,10 +111,10 @@ func TestDSNsForInvalidSenderAreDiscarded(t *testing.T) {
 		addPendingDSNs(w, func(j *Job) { j.ReversePath = "a b@x" })
 		advance(time.Second)
 		if len(w.texts) != 0 {
-			t.Errorf("notices %q", w.texts)
+			t.Errorf("got DSNs %q", w.texts)
 		}
 		if len(w.reports) != 1 || w.reports[0].StatusDSN != nil || len(w.reports[0].Notified) != 4 {
-			t.Errorf("reports %+v, want one that ends the 4 events without a notice", w.reports)
+			t.Errorf("got reports %+v, want one that finishes the 4 events without a DSN", w.reports)
 		}
 	})
 }
@@ -157,7 +157,7 @@ func TestBounce(t *testing.T) {
 					t.Errorf("%d attempts, want %d", n, c.tried)
 				}
 				if len(w.texts) != c.notices {
-					t.Fatalf("%d notices, want %d", len(w.texts), c.notices)
+					t.Fatalf("%d DSNs, want %d", len(w.texts), c.notices)
 				}
 				if c.notices > 0 {
 					wantBounce(t, w)
@@ -171,7 +171,7 @@ func wantBounce(t *testing.T, w *world) {
 	t.Helper()
 	s := w.reports[0].Bounce
 	if s == nil {
-		t.Fatal("the report of the failure has no notice")
+		t.Fatal("the failure report has no DSN")
 	}
 	if s.Envelope.ReversePath != "" || s.Envelope.Recipients[0] != "sender@example.org" {
 		t.Errorf("envelope %+v", s.Envelope)
@@ -181,7 +181,7 @@ func wantBounce(t *testing.T, w *world) {
 	}
 	for _, want := range []string{"Status: 5.1.1", s.Fields.MessageID} {
 		if !strings.Contains(w.texts[0], want) {
-			t.Errorf("no %q in %s", want, w.texts[0])
+			t.Errorf("missing %q in %s", want, w.texts[0])
 		}
 	}
 }
@@ -200,10 +200,10 @@ func TestRecipientDoesNotFailBeforeBounceIsStored(t *testing.T) {
 		w.set(func() { w.upload = nil })
 		advance(5 * time.Minute)
 		if n := w.results()[mail.Failed]; n != 1 {
-			t.Errorf("%d failed recipients after notices can be stored", n)
+			t.Errorf("got %d failed recipients after DSN storage recovered", n)
 		}
 		if len(w.texts) != 1 {
-			t.Errorf("%d notices, want 1", len(w.texts))
+			t.Errorf("%d DSNs, want 1", len(w.texts))
 		}
 	})
 }
@@ -230,7 +230,7 @@ func TestDelayedBounceHasOriginalReason(t *testing.T) {
 		})
 		advance(5 * time.Minute)
 		if len(w.texts) != 1 || !strings.Contains(w.texts[0], "no such mailbox") {
-			t.Errorf("notices %q", w.texts)
+			t.Errorf("got DSNs %q", w.texts)
 		}
 	})
 }
@@ -249,10 +249,10 @@ func TestFailuresInOneAttemptShareABounce(t *testing.T) {
 		d := w.start(t)
 		advance(time.Minute)
 		if n := w.results()[mail.Failed]; n != 1000 || len(w.texts) != 1 {
-			t.Errorf("%d recipients failed, and %d notices were sent; want 1000 and 1", n, len(w.texts))
+			t.Errorf("%d recipients failed, and %d DSNs were sent; want 1000 and 1", n, len(w.texts))
 		}
 		if s := d.status(); s.Open != 0 || s.Running != 0 {
-			t.Errorf("%d recipients and %d deliveries are still open", s.Open, s.Running)
+			t.Errorf("%d recipients and %d deliveries are still in flight", s.Open, s.Running)
 		}
 	})
 }
@@ -275,11 +275,11 @@ func TestDSNOnlyListsAddressesUsedBySender(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Contains(text.String(), "@secret.test") {
-		t.Errorf("the notice names a mailbox behind a group or an alias:\n%s", text.String())
+		t.Errorf("the DSN reveals a mailbox behind a group or an alias:\n%s", text.String())
 	}
 	for _, want := range []string{"rfc822; team@example.test", "rfc822; alias@example.test", "Status: 5.1.1", "no user joe@example.test"} {
 		if strings.Count(text.String(), want) == 0 {
-			t.Errorf("no %q in\n%s", want, text.String())
+			t.Errorf("missing %q in\n%s", want, text.String())
 		}
 	}
 	if len(n.Recipients) != 3 {

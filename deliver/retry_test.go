@@ -12,7 +12,7 @@ import (
 func wantAbout(t *testing.T, got, want time.Duration) {
 	t.Helper()
 	if got < want*4/5 || got > want*6/5 {
-		t.Errorf("wait %v, want about %v", got, want)
+		t.Errorf("got delay %v, want about %v", got, want)
 	}
 }
 
@@ -25,7 +25,7 @@ func TestRetryDelay(t *testing.T) {
 	}{
 		{0, 0, 5 * time.Second}, {1, 0, 5 * time.Second}, {2, time.Hour, 15 * time.Second}, {3, time.Hour, time.Minute},
 		{4, time.Hour, 5 * time.Minute}, {5, time.Hour, 15 * time.Minute}, {1000, 47 * time.Hour, 15 * time.Minute},
-		{2, 8 * time.Second, 8 * time.Second}, {9, time.Minute, time.Minute}, // not longer than the message is old
+		{2, 8 * time.Second, 8 * time.Second}, {9, time.Minute, time.Minute}, // capped at the message's age
 	} {
 		wantAbout(t, retryDelay(nil, c.attempts, c.age, id), c.want)
 	}
@@ -64,7 +64,7 @@ func TestRetriesAreJittered(t *testing.T) {
 		shortest, longest = min(shortest, d), max(longest, d)
 	}
 	if shortest > 50*time.Second || longest < 70*time.Second {
-		t.Errorf("waits from %v to %v only", shortest, longest)
+		t.Errorf("delays only range from %v to %v", shortest, longest)
 	}
 }
 

@@ -20,10 +20,10 @@ func TestRejectionsThatBlameTheServer(t *testing.T) {
 		a := RecipientResult{Remote: "mbx1"}
 		_, _ = fmt.Sscan(text, &a.Reply.Code, &a.Reply.Enhanced) // some replies have no enhanced code
 		if a.BlamesServer() != want {
-			t.Errorf("%s: expected %t", text, want)
+			t.Errorf("%s: want BlamesServer = %t", text, want)
 		}
 		if a.Unreadable = true; a.BlamesServer() {
-			t.Errorf("%s: the server is blamed for content that we cannot read", text)
+			t.Errorf("%s: the server was blamed for content that we couldn't read", text)
 		}
 	}
 }
@@ -39,7 +39,7 @@ func TestStorageSignsListRejectionsSinceLastStoredMessage(t *testing.T) {
 				got = append(got, fmt.Sprintf("%t:%s", s.Stored, strings.TrimSuffix(s.Mailbox, "@example.test")))
 			}
 			if strings.Join(got, " ") != want {
-				t.Errorf("the signs are %q, expected %q", got, want)
+				t.Errorf("got signs %q, want %q", got, want)
 			}
 		}
 		deliver := func(recipients int, answer RecipientResult, takes time.Duration) {

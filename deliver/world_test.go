@@ -247,7 +247,7 @@ func (w *world) apply(r mail.AttemptResult) {
 			for _, o := range r.Outcomes {
 				i := slices.IndexFunc(j.Recipients, func(r Recipient) bool { return r.Index == o.Recipient })
 				if i < 0 || o.Activation != j.Destination.Activation {
-					continue // of another destination, or of an old copy
+					continue // for another destination or an old copy
 				}
 				j.Recipients = slices.Clone(j.Recipients) // a view still uses the old ones
 				if o.Result.Final() {

@@ -153,12 +153,12 @@ func TestNextHopNeedNotSupportCallouts(t *testing.T) {
 		}
 		a := newAttempt(toNextHop, "x@far.example")
 		wantCodes(t, deliverRejected(t, v, a), 450)
-		time.Sleep(2 * problemThreshold) // the user database of the server may still be down
+		time.Sleep(2 * problemThreshold) // the server's user database may still be down
 		wantCodes(t, deliverRejected(t, v, a), 450)
 		time.Sleep(minRejectionPeriod)
 		wantCodes(t, deliverRejected(t, v, a), 550)
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 	})
 }
@@ -200,7 +200,7 @@ func TestNextHopThatOnlyRejectsCalloutsHasNotLostItsUsers(t *testing.T) {
 			time.Sleep(minRejectionPeriod / 2)
 		}
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 	})
 }
@@ -236,7 +236,7 @@ func TestExternalServersAreNotQueried(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantCodes(t, deliverRejected(t, v, newAttempt(toExternal, "anna@asked.example")), 550)
 		if len(s.asked) != 0 {
-			t.Errorf("asked for %q", s.asked)
+			t.Errorf("unexpected callouts for %q", s.asked)
 		}
 	})
 }

@@ -211,13 +211,13 @@ func TestServerIsDown(t *testing.T) {
 		time.Sleep(problemThreshold)
 		wantRcpt(t, v, "bob@asked.example", 450)
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "connection refused") {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { s.down = false })
 		time.Sleep(downBackoff)
 		wantRcpt(t, v, "bob@asked.example", 250)
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems after the server has returned: %q", p)
+			t.Errorf("problems remain after the server came back: %q", p)
 		}
 	})
 }
@@ -234,7 +234,7 @@ func TestSlowReplyIsCachedForNextAttempt(t *testing.T) {
 		begun := time.Now()
 		wantRcpt(t, v, "anna@asked.example", 250)
 		if time.Since(begun) != 0 || s.queryCount("anna@asked.example") != 1 {
-			t.Errorf("the server was asked %d times, and the second attempt took %v", s.queryCount("anna@asked.example"), time.Since(begun))
+			t.Errorf("got %d queries, and the second attempt took %v", s.queryCount("anna@asked.example"), time.Since(begun))
 		}
 	})
 }
@@ -250,19 +250,19 @@ func TestServerHasLostItsUsers(t *testing.T) {
 		wantReply(t, v, "carol@asked.example", reply.NotVerified.Reply()) // no member knows that she exists
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "rejecting previously accepted recipients in asked.example") {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
 		if s.known["anna@asked.example"].RejectedSince != 0 {
-			t.Error("the refusal was shared, so the state machine forgets the recipient after an hour")
+			t.Error("the rejection was shared, so the state machine would drop the recipient after an hour")
 		}
 		wantRcpt(t, v, "anna@asked.example", 450)
 		s.set(func() { s.replies = good })
 		time.Sleep(missingTTL + shareInterval)
 		synctest.Wait()
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems after the server has recovered: %q", p)
+			t.Errorf("problems remain after the server recovered: %q", p)
 		}
 		wantRcpt(t, v, "carol@asked.example", 250)
 		wantRcpt(t, v, "unknown@asked.example", 550)
@@ -279,7 +279,7 @@ func TestNoRecipientIsKnown(t *testing.T) {
 		time.Sleep(problemThreshold)
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "not accepted any other recipient, even postmaster") {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { s.replies = good })
 		time.Sleep(inconclusiveTTL)
@@ -320,10 +320,10 @@ func TestRemovedRecipientIsNotReportedAsProblem(t *testing.T) {
 		asked := s.queryCount("anna@asked.example")
 		time.Sleep(4 * missingTTL)
 		if n := s.queryCount("anna@asked.example") - asked; n < 3 {
-			t.Errorf("the server was asked %d times in %v, so no member knows whether it still refuses the recipient", n, 4*missingTTL)
+			t.Errorf("the server was queried %d times in %v, so no member can tell whether it still rejects the recipient", n, 4*missingTTL)
 		}
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { delete(s.known, "anna@asked.example") }) // as the state machine does after an hour
 		time.Sleep(missingTTL + shareInterval)
@@ -351,14 +351,14 @@ func TestManyRemovedRecipientsAreNotReportedAsProblem(t *testing.T) {
 		synctest.Wait()
 		wantReply(t, v, "bob@asked.example", reply.RejectedForNow.Reply())
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 	})
 }
 
 func TestNonexistentRecipientsAreNotShared(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	run(t, func(t *testing.T, s *site, v *Verifier) {
@@ -368,7 +368,7 @@ func TestNonexistentRecipientsAreNotShared(t *testing.T) {
 		time.Sleep(2 * shareInterval)
 		synctest.Wait()
 		if s.shared != 0 || len(v.queries) > maxCacheSize {
-			t.Errorf("%d log entries and %d remembered answers for invented recipients", s.shared, len(v.queries))
+			t.Errorf("got %d log entries and %d cached queries for made-up recipients", s.shared, len(v.queries))
 		}
 	})
 }
@@ -387,15 +387,15 @@ func TestServerStartsAcceptingEverything(t *testing.T) {
 		time.Sleep(shareInterval)
 		synctest.Wait()
 		if len(s.known) != 1 {
-			t.Errorf("%d invented recipients were shared", len(s.known)-1)
+			t.Errorf("%d made-up recipients were shared", len(s.known)-1)
 		}
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "accepts every address in asked.example") {
-			t.Errorf("problems: %q", p)
+			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { s.replies = good })
 		wantRcpt(t, v, "unknown@asked.example", 550)
 		if p := v.Problems(); len(p) != 0 {
-			t.Errorf("problems after the server refuses unknown recipients again: %q", p)
+			t.Errorf("problems remain after the server resumed rejecting unknown recipients: %q", p)
 		}
 	})
 }
@@ -415,7 +415,7 @@ func TestSubaddresses(t *testing.T) {
 			synctest.Wait()
 		}
 		if len(s.known) != 1 || s.known["bob+@asked.example"].Since == 0 {
-			t.Errorf("got %v, want one entry for all details of bob", s.known)
+			t.Errorf("got %v, want one entry for all of bob's subaddresses", s.known)
 		}
 		s.set(func() { s.down = true })
 		wantRcpt(t, v, "bob+new@asked.example", 250)
@@ -449,13 +449,13 @@ func TestServerThatIsDownIsNotFlooded(t *testing.T) {
 		time.Sleep(10 * shareInterval)
 		synctest.Wait()
 		if len(s.asked) > 10 {
-			t.Errorf("the server was asked %d times in %v", len(s.asked), 10*shareInterval)
+			t.Errorf("the server was queried %d times in %v", len(s.asked), 10*shareInterval)
 		}
 		s.set(func() { s.down = false })
 		time.Sleep(shareInterval)
 		synctest.Wait()
 		if len(s.known) != 100 {
-			t.Errorf("%d of 100 recipients were shared after the server has returned", len(s.known))
+			t.Errorf("%d of 100 recipients were shared after the server came back", len(s.known))
 		}
 	})
 }
@@ -553,16 +553,16 @@ func TestSlowRejectionsOnlyDelayFloodingClient(t *testing.T) {
 		for i := range 200 {
 			flood(stranger, fmt.Sprint("invented", i))
 		}
-		flood(stranger, "anna") // this question waits, and must not delay that of another client
+		flood(stranger, "anna") // this query waits, and must not delay another client's
 		flood(mail.Client{}, "typo1", "typo2", "typo3")
 		begun := time.Now()
 		wantRcpt(t, v, "anna@asked.example", 250)
 		if took := time.Since(begun); took != 0 {
-			t.Errorf("a real recipient has waited for %s", took)
+			t.Errorf("a real recipient had to wait %s", took)
 		}
 		sessions.Wait()
 
-		time.Sleep(3 * missingTTL) // until the sender tries again
+		time.Sleep(3 * missingTTL) // until the sender retries
 		wantRcpt(t, v, "typo1@asked.example", 550)
 	})
 }

@@ -42,7 +42,7 @@ func TestHostileText(t *testing.T) {
 				text, _ := write(t, n)
 				header, _, _ := strings.Cut(text, "\r\n\r\n")
 				if strings.Contains(header, "\nAction") || strings.Contains(header, "\nFinal") {
-					t.Errorf("the text has added header fields:\n%s", header)
+					t.Errorf("the text injected header fields:\n%s", header)
 				}
 				wantShortLines(t, text)
 				if found := encodedStatus.FindString(text); found != "" {
@@ -58,7 +58,7 @@ func TestHostileText(t *testing.T) {
 				}
 				for _, field := range []string{"Action", "Final-Recipient", "Status"} {
 					if count[field] != 1 {
-						t.Errorf("%d fields %s in %q", count[field], field, parts[1].body)
+						t.Errorf("got %d %s fields in %q", count[field], field, parts[1].body)
 					}
 				}
 				if strings.ContainsAny(parts[0].body+parts[1].body, "\x00\x1b") {

@@ -82,7 +82,7 @@ func wantTypes(t *testing.T, parts []part, want ...string) {
 func wantText(t *testing.T, text, want string) {
 	t.Helper()
 	if !strings.Contains(text, want) {
-		t.Errorf("no %q in\n%s", want, text)
+		t.Errorf("missing %q in\n%s", want, text)
 	}
 }
 
@@ -120,10 +120,10 @@ func TestHeader(t *testing.T) {
 func TestParts(t *testing.T) {
 	text, written := write(t, newNotification())
 	if written.UTF8 {
-		t.Error("the notice needs SMTPUTF8")
+		t.Error("the DSN needs SMTPUTF8")
 	}
 	if !isASCII(text) {
-		t.Error("the notice is not ASCII")
+		t.Error("the DSN is not ASCII")
 	}
 	if strings.Contains(strings.ReplaceAll(text, "\r\n", ""), "\n") {
 		t.Error("a line does not end in CRLF")
@@ -165,7 +165,7 @@ func TestDSNsForSameMessageHaveDifferentIDs(t *testing.T) {
 	n := newNotification()
 	n.Recipients = n.Recipients[1:]
 	if _, b := write(t, n); a.Fields.MessageID == b.Fields.MessageID {
-		t.Errorf("both have the Message-ID %s", a.Fields.MessageID)
+		t.Errorf("both have Message-ID %s", a.Fields.MessageID)
 	}
 }
 
@@ -179,10 +179,10 @@ func TestInternationalRecipient(t *testing.T) {
 	t.Run("ASCII sender", func(t *testing.T) {
 		text, written := write(t, n)
 		if written.UTF8 {
-			t.Error("the notice needs SMTPUTF8")
+			t.Error("the DSN needs SMTPUTF8")
 		}
 		if !isASCII(text) {
-			t.Error("the notice is not ASCII")
+			t.Error("the DSN is not ASCII")
 		}
 		parts := readParts(t, text)
 		wantTypes(t, parts, "text/plain", "message/delivery-status", "text/rfc822-headers")
@@ -194,7 +194,7 @@ func TestInternationalRecipient(t *testing.T) {
 		n.To = "süd@example.org"
 		text, written := write(t, n)
 		if !written.UTF8 {
-			t.Error("the notice does not need SMTPUTF8")
+			t.Error("the DSN does not need SMTPUTF8")
 		}
 		parts := readParts(t, text)
 		wantTypes(t, parts, "text/plain", "message/global-delivery-status", "message/global-headers")
@@ -351,7 +351,7 @@ func FuzzNotification(f *testing.F) {
 func TestDSNIsReadableByPython(t *testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
-		t.Skip("no python3")
+		t.Skip("python3 is not installed")
 	}
 	text, written := write(t, newNotification())
 	cmd := exec.Command(python, "-c", `

@@ -24,7 +24,7 @@ func wantFolders(t *testing.T, want map[mail.ID]string) {
 		t.Fatal(err)
 	}
 	if !maps.Equal(got.FolderByID, want) {
-		t.Errorf("the inventory is %v, want %v", got.FolderByID, want)
+		t.Errorf("got inventory %v, want %v", got.FolderByID, want)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestPasswordNeedsTLSBeyondLoopback(t *testing.T) {
 	f := newFakeServer(t)
 	f.peer = net.IPv4(192, 0, 2, 1)
 	if _, err := read(t); err == nil {
-		t.Error("a server without STARTTLS was read")
+		t.Error("Read succeeded on a server without STARTTLS")
 	}
 	if len(f.logins) > 0 {
 		t.Errorf("the server got %q", f.logins)
@@ -122,7 +122,7 @@ func TestMessageThatIsMovedDuringTheScanIsFound(t *testing.T) {
 func TestMailboxWithoutInboxIsNotEmpty(t *testing.T) {
 	newFakeServer(t).rejections["EXAMINE INBOX"] = true
 	if got, err := read(t); err == nil {
-		t.Errorf("the inventory is %+v, want an error", got)
+		t.Errorf("got inventory %+v, want an error", got)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestAbsurdSearchResultsDoNoHarm(t *testing.T) {
 func TestHugeResponseIsAborted(t *testing.T) {
 	newFakeServer(t).folders["INBOX"] = []stored{{header: strings.Repeat("x", maxSessionBytes+1<<20)}}
 	if _, err := read(t); !errors.Is(err, errTooLarge) {
-		t.Errorf("the error is %v, want %v", err, errTooLarge)
+		t.Errorf("got error %v, want %v", err, errTooLarge)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestSilentServerTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		newFakeServer(t).isSilent = true
 		if _, err := read(t); !errors.Is(err, errNoResponse) {
-			t.Errorf("the error is %v, want %v", err, errNoResponse)
+			t.Errorf("got error %v, want %v", err, errNoResponse)
 		}
 	})
 }
@@ -165,7 +165,7 @@ func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
 	f.rejections["EXAMINE "+folder] = true
 	found, err := read(t)
 	if err != nil || found.Unreadable == nil {
-		t.Fatalf("got the errors %v and %v, want only an unreadable folder", err, found.Unreadable)
+		t.Fatalf("got errors %v and %v, want only an unreadable folder", err, found.Unreadable)
 	}
 	if text := found.Unreadable.Error(); strings.Contains(text, "\x1b") {
 		t.Errorf("got %q", text)
@@ -174,10 +174,10 @@ func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
 
 func TestRejectionDoesNotRevealTheLogin(t *testing.T) {
 	f := newFakeServer(t)
-	f.rejections["AUTHENTICATE"] = true // the server quotes each command that it refuses
+	f.rejections["AUTHENTICATE"] = true // the server quotes each command that it rejects
 	_, err := read(t)
 	if !errors.Is(err, errLoginRejected) {
-		t.Fatalf("got %v, want a refused login", err)
+		t.Fatalf("got %v, want a rejected login", err)
 	}
 	if sent := base64.StdEncoding.EncodeToString([]byte(f.logins[0])); strings.Contains(err.Error(), sent) {
 		t.Errorf("the error contains the login: %v", err)

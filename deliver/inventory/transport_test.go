@@ -70,7 +70,7 @@ func (s *site) want(a *deliver.Attempt, want ...string) {
 		}
 	}
 	if !slices.Equal(got, want) {
-		s.t.Errorf("the results are %q, want %q", got, want)
+		s.t.Errorf("got results %q, want %q", got, want)
 	}
 }
 

@@ -26,7 +26,7 @@ func TestSilentConnectionIsClosedForNewOne(t *testing.T) {
 		t.Cleanup(func() { server.Close() })
 		return client, server
 	}
-	busyClient, busyServer := connect() // the server does not wait for this client
+	busyClient, busyServer := connect() // the server isn't waiting for this client
 	silentClient, silentServer := connect()
 	go func() {
 		_, _ = io.Copy(io.Discard, silentServer)
@@ -35,7 +35,7 @@ func TestSilentConnectionIsClosedForNewOne(t *testing.T) {
 	connect()
 
 	if _, err := silentClient.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("the silent connection was not closed: %v", err)
+		t.Errorf("the idle connection was not closed: %v", err)
 	}
 	if _, err := busyServer.Write([]byte("250")); err != nil {
 		t.Errorf("the busy connection was closed: %v", err)

@@ -88,7 +88,7 @@ func (c *client) expect(want string) {
 			continue
 		}
 		if !strings.HasPrefix(line, want) {
-			c.t.Fatalf("got the reply %q, want %s", line, want)
+			c.t.Fatalf("got reply %q, want %s", line, want)
 		}
 		return
 	}
@@ -133,7 +133,7 @@ func readMailbox(t *testing.T, dir, folder string) []string {
 func expectMessages(t *testing.T, dir, folder string, want int) {
 	t.Helper()
 	if got := readMailbox(t, dir, folder); len(got) != want {
-		t.Errorf("the mailbox %s has %d messages, want %d: %q", folder, len(got), want, got)
+		t.Errorf("mailbox %s has %d messages, want %d: %q", folder, len(got), want, got)
 	}
 }
 
@@ -156,10 +156,10 @@ func TestMessageIsStoredOncePerRecipient(t *testing.T) {
 		want := "Return-Path: <s@example.org>\r\nDelivered-To: " + name + "@example.test\r\n" + string(first) + strings.Replace(dottedMessage, "..", ".", 1)
 		got := readMailbox(t, dir, name)
 		if len(got) != 4 {
-			t.Fatalf("the mailbox %s has %d messages, want 4", name, len(got))
+			t.Fatalf("mailbox %s has %d messages, want 4", name, len(got))
 		}
 		if !slices.Contains(got, want) {
-			t.Errorf("the mailbox %s has the messages %q, want %q", name, got, want)
+			t.Errorf("mailbox %s has messages %q, want %q", name, got, want)
 		}
 	}
 }
@@ -213,7 +213,7 @@ func TestSpecialCharactersAreEscapedInFolder(t *testing.T) {
 	c.send("MAIL FROM:<s@example.org>", "250")
 	c.send(`RCPT TO:<"../../up"@example.test>`, "250")
 	c.send(`RCPT TO:<"a b"@example.test>`, "250")
-	c.send("BDAT 6 LAST\r\nbody", "250") // 6 bytes with the line end that send adds
+	c.send("BDAT 6 LAST\r\nbody", "250") // 6 bytes including the CRLF that send adds
 	c.expect("250")
 	expectMessages(t, dir, "%2e.%2f..%2fup", 1)
 	expectMessages(t, dir, "a%20b", 1)

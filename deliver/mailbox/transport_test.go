@@ -46,7 +46,7 @@ func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 		}
 		for i, answer := range transport.Deliver(context.Background(), a) {
 			if answer.Reply.Code != 250 {
-				t.Errorf("recipient %d, resubmitted %t: got the reply %s", i, resubmitted, answer.Reply.String())
+				t.Errorf("recipient %d, resubmitted %t: got reply %s", i, resubmitted, answer.Reply.String())
 			}
 			if answer.Duplicate != resubmitted {
 				t.Errorf("recipient %d, resubmitted %t: duplicate %t", i, resubmitted, answer.Duplicate)

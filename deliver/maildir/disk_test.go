@@ -83,7 +83,7 @@ func (d *volatileDisk) wantDurable(root, path string) {
 	}
 	for ; path != root; path = filepath.Dir(path) {
 		if !d.names[inode(d.t, filepath.Dir(path))][filepath.Base(path)] {
-			d.t.Errorf("the name %s is not synced", path)
+			d.t.Errorf("the directory entry for %s is not synced", path)
 		}
 	}
 }
@@ -134,7 +134,7 @@ func TestFailedSyncFailsDelivery(t *testing.T) {
 			m.Header = nil
 			for range 2 {
 				if r, err := s.Deliver(m); !errors.Is(err, errSync) {
-					t.Fatalf("%+v, %v, want the error of the disk", r, err)
+					t.Fatalf("got %+v, %v, want the disk error", r, err)
 				}
 				m.SkipDuplicate, m.Content = true, strings.NewReader(hello)
 			}

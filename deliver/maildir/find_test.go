@@ -53,7 +53,7 @@ func TestFilesAreReadOnce(t *testing.T) {
 	writeRenamed(t, dir, 2, hello)
 	earlier := newSearch(m)
 	if earlier.scan(dir) {
-		t.Error("a file was read that is older than the message")
+		t.Error("the search read a file that predates the message")
 	}
 	writeRenamed(t, dir, 2, string(m.Header)+hello)
 	if earlier.scan(dir) {

@@ -23,7 +23,7 @@ func TestExistingMaildirs(t *testing.T) {
 	type maildirs map[string]string // owner by folder
 	for name, c := range map[string]struct {
 		existing maildirs
-		messages int // in the folder of alice@example.test after a delivery
+		messages int // in alice@example.test's folder after a delivery
 	}{
 		"none":                 {maildirs{}, 1},
 		"without an owner":     {maildirs{"example.test/alice": ""}, 2},

@@ -30,7 +30,7 @@ func TestProbeFailsWithoutDirectory(t *testing.T) {
 	}
 	for _, path := range []string{file, filepath.Join(dir, "missing")} {
 		if err := (&Transport{Host: "mx"}).Probe(t.Context(), "maildir:"+path); err == nil {
-			t.Errorf("the probe of %s succeeds", path)
+			t.Errorf("the probe of %s succeeded, want an error", path)
 		}
 	}
 }
@@ -64,19 +64,19 @@ func TestProbeOfHangingFileSystem(t *testing.T) {
 		}
 		for range 5 {
 			if err := probe(); !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("error %v while the file system hangs", err)
+				t.Errorf("got error %v while the file system was hung", err)
 			}
 		}
 		if n := started.Load(); n != 1 {
-			t.Errorf("%d probes hang, want 1", n)
+			t.Errorf("got %d hung probes, want 1", n)
 		}
 		time.AfterFunc(time.Millisecond, func() { result <- nil })
 		if err := probe(); err != nil {
-			t.Errorf("error %v after the file system has responded", err)
+			t.Errorf("got error %v after the file system recovered", err)
 		}
 		time.AfterFunc(time.Millisecond, func() { result <- os.ErrPermission })
 		if err := probe(); !errors.Is(err, os.ErrPermission) {
-			t.Errorf("error %v of a new probe", err)
+			t.Errorf("a new probe returned %v", err)
 		}
 	})
 }

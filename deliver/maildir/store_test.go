@@ -99,7 +99,7 @@ func TestIdenticalMessagesAreNotDuplicates(t *testing.T) {
 		m.ID = mail.NewID(firstID.Time(), uint64(10+n), 0)
 		m.Header = nil
 		if r := deliverMessage(t, s, m); r.Duplicate {
-			t.Errorf("message %d is a duplicate", n)
+			t.Errorf("message %d was treated as a duplicate", n)
 		}
 	}
 	wantMessages(t, filepath.Join(s.dir, mailboxPath(message(alice, "").Mailbox)), 3)
@@ -108,7 +108,7 @@ func TestIdenticalMessagesAreNotDuplicates(t *testing.T) {
 // Mail readers move and rename messages, and users or disk errors can remove them.
 func TestRepeatedDeliveryRestoresOnlyMissingMessages(t *testing.T) {
 	for name, c := range map[string]struct {
-		to          string // where the message was moved to; empty: removed
+		to          string // where the message was moved to; empty if it was removed
 		isDuplicate bool
 	}{
 		"unread":                       {"new/NAME", true},
@@ -138,7 +138,7 @@ func TestRepeatedDeliveryRestoresOnlyMissingMessages(t *testing.T) {
 				t.Errorf("duplicate: %t, want %t", r.Duplicate, c.isDuplicate)
 			}
 			if !deliverMessage(t, s, repeated(alice, hello)).Duplicate {
-				t.Error("the message was delivered once more")
+				t.Error("the message was delivered again")
 			}
 		})
 	}
@@ -192,7 +192,7 @@ func TestMessageForAnotherMailboxIsNotDuplicate(t *testing.T) {
 	s := newStore(t.TempDir())
 	for _, to := range []string{alice, "bob@example.test", "alice@example.org"} {
 		if deliverMessage(t, s, repeated(to, hello)).Duplicate {
-			t.Errorf("the message for %s is a duplicate", to)
+			t.Errorf("the message for %s was treated as a duplicate", to)
 		}
 	}
 }
@@ -213,7 +213,7 @@ func TestMissingDirectoryIsDown(t *testing.T) {
 	_, err := s.Deliver(message(alice, hello))
 	r, down := s.Reply(err)
 	if !down {
-		t.Error("the copy does not count as down")
+		t.Error("the copy wasn't reported as down")
 	}
 	if r.Code != 451 || !strings.Contains(r.Text, s.dir) {
 		t.Errorf("reply %s", r.String())

@@ -60,7 +60,7 @@ func TestTransportDeliversOnceToEachMailbox(t *testing.T) {
 		t.Fatalf("%d messages for alice", len(texts))
 	}
 	if !strings.Contains(texts[0], "Delivered-To: alice@example.test\r\nReceived: from unknown") {
-		t.Errorf("no trace fields in %q", texts[0])
+		t.Errorf("no trace headers in %q", texts[0])
 	}
 	if !strings.HasSuffix(texts[0], "X-Mailraft-Resubmit: 9\r\n"+hello) {
 		t.Errorf("the added header is not above the content: %q", texts[0])
@@ -79,7 +79,7 @@ func TestTransportWritesOnlyInsideTheCopy(t *testing.T) {
 	wantCodes(t, newTransport(dir).Deliver(context.Background(), attempt), 250, 250, 250, 250, 250, 250, 553)
 	for _, parent := range []string{root, filepath.Dir(dir)} {
 		if list, err := os.ReadDir(parent); err != nil || len(list) != 1 {
-			t.Errorf("%s has the entries %v, %v", parent, list, err)
+			t.Errorf("%s has entries %v, %v", parent, list, err)
 		}
 	}
 	for _, name := range []string{"%2e.", "%2e", "%2f", "%2e.%2fx", "%2fetc%2fx", "%2e.%2f..%2fx"} {
@@ -109,10 +109,10 @@ func TestTransportReportsDuplicates(t *testing.T) {
 	answers := tr.Deliver(context.Background(), again)
 	wantCodes(t, answers, 250, 250)
 	if !answers[0].Duplicate {
-		t.Error("the second message to alice is no duplicate")
+		t.Error("the second message to alice wasn't treated as a duplicate")
 	}
 	if answers[1].Duplicate {
-		t.Error("the first message to carol is a duplicate")
+		t.Error("the first message to carol was treated as a duplicate")
 	}
 }
 
@@ -151,6 +151,6 @@ func TestTransportWithMissingDirectory(t *testing.T) {
 	answers := newTransport(dir).Deliver(context.Background(), newAttempt(filepath.Join(dir, "missing"), "alice@example.test"))
 	wantCodes(t, answers, 451)
 	if !answers[0].Down {
-		t.Error("the copy does not count as down")
+		t.Error("the copy wasn't reported as down")
 	}
 }

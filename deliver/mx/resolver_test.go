@@ -254,7 +254,7 @@ func TestFailingResolverIsSkipped(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 	if since := r.FailingSince(); !since.IsZero() {
-		t.Errorf("all queries have failed since %s", since)
+		t.Errorf("FailingSince = %s, want zero", since)
 	}
 }
 
@@ -269,7 +269,7 @@ func TestAnswersAreCached(t *testing.T) {
 	server.mu.Lock()
 	defer server.mu.Unlock()
 	if distinct := slices.Compact(slices.Sorted(slices.Values(server.questions))); len(distinct) != len(server.questions) {
-		t.Errorf("a question was sent more than once: %q", server.questions)
+		t.Errorf("a query was sent more than once: %q", server.questions)
 	}
 }
 

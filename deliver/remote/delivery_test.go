@@ -21,8 +21,8 @@ func TestReplyAtEachStep(t *testing.T) {
 	const a, b, c = "a@x.test", "b@x.test", "c@x.test"
 	for name, row := range map[string]struct {
 		script     script
-		lmtp, smtp string // answers for a, b and c
-		messages   int    // that the server has received, with each protocol
+		lmtp, smtp string // results for a, b and c
+		messages   int    // received by the server, for each protocol
 	}{
 		"no failure": {script{}, "250 250 250", "250 250 250", 1},
 
@@ -154,7 +154,7 @@ func TestNoFinalDotWithoutLease(t *testing.T) {
 		wantResults(t, send(t, newTransport(t), a), "0 550")
 		f.wantMessages(t, 0)
 		if slices.Contains(f.commandsReceived(), "QUIT") {
-			t.Errorf("%s: QUIT was sent within the message", scheme)
+			t.Errorf("%s: QUIT was sent in the middle of the message", scheme)
 		}
 	}
 }
@@ -171,7 +171,7 @@ func TestCorruptContentIsNotDelivered(t *testing.T) {
 	answers := send(t, newTransport(t), a)
 	wantResults(t, answers, "451")
 	if !strings.Contains(answers[0].Reply.Text, "damaged") {
-		t.Errorf("the reply does not name the reason: %s", answers[0].Reply.Text)
+		t.Errorf("the reply doesn't give the reason: %s", answers[0].Reply.Text)
 	}
 	f.wantMessages(t, 0)
 }
@@ -180,7 +180,7 @@ func TestCorruptContentIsNotDelivered(t *testing.T) {
 func TestRemainingRecipientsGetAnotherTransaction(t *testing.T) {
 	for scheme, connections := range map[string]int{
 		"smtp": 1,
-		"lmtp": 3, // a connection with a refused recipient ends, see finishLMTP
+		"lmtp": 3, // a rejected recipient ends the connection; see finishLMTP
 	} {
 		f := &fakeServer{maxRecipients: 3, lmtp: scheme == "lmtp", script: script{"RCPT c@x.test": "550 5.1.1 unknown"}}
 		to := []string{"a@x.test", "b@x.test", "c@x.test", "d@x.test", "e@x.test", "a@x.test", "f@x.test", "g@x.test", "h@x.test"}
@@ -190,7 +190,7 @@ func TestRemainingRecipientsGetAnotherTransaction(t *testing.T) {
 			got = append(got, strings.Join(m.to, " "))
 		}
 		if want := []string{"a@x.test b@x.test d@x.test", "e@x.test f@x.test g@x.test", "h@x.test"}; !slices.Equal(got, want) {
-			t.Errorf("%s: recipients of the transactions %q, want %q", scheme, got, want)
+			t.Errorf("%s: got recipients per transaction %q, want %q", scheme, got, want)
 		}
 		f.wantConnections(t, connections)
 	}

@@ -112,7 +112,7 @@ func TestMailboxServerThatGotNoSenderDoesNotTakeOverDSN(t *testing.T) {
 	answers := send(t, newTransport(t), a)
 	wantResults(t, answers, "250")
 	if answers[0].NotifiesSender {
-		t.Error("the notice of success is left to a server that does not know the sender")
+		t.Error("the success DSN was left to a server that wasn't given the sender")
 	}
 }
 
@@ -143,7 +143,7 @@ func TestMessageThatServerDoesNotSupport(t *testing.T) {
 				t.Errorf("%s, want %s: %v", got, c.want, answer)
 			}
 			if answer.Down {
-				t.Error("the server counts as down because of one message")
+				t.Error("the server was marked down because of one message")
 			}
 		})
 	}

@@ -216,7 +216,7 @@ func (s *fakeSession) handle(verb, line string) bool {
 	case "RSET":
 		s.again, s.open = true, false
 	case "MAIL":
-		if s.open { // like servers that do not end a transaction at the final dot
+		if s.open { // like servers that don't end the transaction at the final dot
 			fmt.Fprint(s.conn, "503 5.5.1 nested MAIL command\r\n")
 			return true
 		}
@@ -376,7 +376,7 @@ func wantResults(t *testing.T, answers []deliver.RecipientResult, want string) {
 		codes = append(codes, s)
 	}
 	if got := strings.Join(codes, " "); got != want {
-		t.Errorf("answers %s, want %s: %+v", got, want, answers)
+		t.Errorf("got results %s, want %s: %+v", got, want, answers)
 	}
 }
 

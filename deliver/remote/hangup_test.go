@@ -7,7 +7,7 @@ func TestServerIsDownOnlyIfItHangsUpOnOthersToo(t *testing.T) {
 	for name, row := range map[string]struct {
 		delivered string // the recipient of an earlier message, if any
 		broken    []string
-		want      string // answers for a, b and c
+		want      string // results for a, b and c
 	}{
 		"one user":                     {"", []string{a}, "451 250 250"},
 		"the user of the last message": {a, []string{a}, "451 250 250"},

@@ -68,7 +68,7 @@ func TestNoSmallerTransactionAfterFinalStepIsVetoed(t *testing.T) {
 	a := newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...)
 	a.BeginFinalStep = func() error { return errLease }
 	if last := send(t, newTransport(t), a)[199]; last.Reply.Code != 0 {
-		t.Errorf("answer %v, want none", last.Reply)
+		t.Errorf("got reply %v, want none", last.Reply)
 	}
 	f.wantConnections(t, 1)
 }
@@ -125,7 +125,7 @@ func TestFewerRecipientsAfterLostMessage(t *testing.T) {
 			a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
 			for _, answer := range send(t, tr, a) {
 				if !answer.Reply.Temporary() || answer.Uncertain {
-					t.Errorf("answer %+v", answer)
+					t.Errorf("unexpected result %+v", answer)
 				}
 			}
 			f.setScript(nil)
@@ -144,7 +144,7 @@ func TestDeferralAfterDotAppliesToAllRecipients(t *testing.T) {
 		a, tr := newAttempt("smtp://"+f.listen(t), makeRecipients(12)...), newTransport(t)
 		for _, answer := range send(t, tr, a) {
 			if !answer.Reply.Temporary() {
-				t.Errorf("%s: answer %v", reply, answer.Reply)
+				t.Errorf("%s: unexpected reply %v", reply, answer.Reply)
 			}
 		}
 		f.wantRecipients(t, "[5]")

@@ -124,8 +124,8 @@ func TestSecondHost(t *testing.T) {
 	for name, c := range map[string]struct {
 		first *fakeServer
 		hop   directory.NextHop
-		want  string // answers for x and y
-		by    string // host that has answered for y
+		want  string // results for x and y
+		by    string // host that replied for y
 	}{
 		"first works":                    {&fakeServer{}, directory.NextHop{}, "250 250", "a.hosts.test"},
 		"connection refused":             {nil, directory.NextHop{}, "250 250", "b.hosts.test"},
@@ -156,7 +156,7 @@ func TestSecondHost(t *testing.T) {
 			answers := send(t, tr, a)
 			wantResults(t, answers, c.want)
 			if got := answers[1].Remote; !strings.HasPrefix(got, c.by) {
-				t.Errorf("answer by %s, want %s", got, c.by)
+				t.Errorf("got a reply from %s, want %s", got, c.by)
 			}
 			for _, m := range second.messages() {
 				if slices.Contains(m.to, y) != (c.by == "b.hosts.test") {
@@ -178,7 +178,7 @@ func TestHostThatIsDownIsSkippedForAllDomains(t *testing.T) {
 	last := newAttempt("mx:one-host.test", "x@one-host.test")
 	last.IsLastAttempt = true
 	wantResults(t, send(t, tr, last), "451d")
-	a.wantConnections(t, 2) // before the message expires, the host is tried
+	a.wantConnections(t, 2) // the host is tried once more before the message expires
 }
 
 func TestOneDomainsSettingsDoNotMarkSharedHostAsDown(t *testing.T) {
@@ -272,7 +272,7 @@ func TestMailboxServerThatHangsUpWithoutGreetingIsBusy(t *testing.T) {
 	answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), "a@x.test"))
 	wantResults(t, answers, "451d")
 	if !answers[0].Busy {
-		t.Error("the answer is not marked as busy")
+		t.Error("the result isn't marked Busy")
 	}
 }
 
@@ -293,7 +293,7 @@ func wantNotTried(t *testing.T, answers []deliver.RecipientResult) {
 	t.Helper()
 	wantResults(t, answers, "0")
 	if !answers[0].Busy {
-		t.Error("the answer is not marked as busy")
+		t.Error("the result isn't marked Busy")
 	}
 }
 
@@ -341,7 +341,7 @@ func TestHostLimitIsLowerAfterRefusedConnection(t *testing.T) {
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostFull)
 		if full := h.release(hostAddr, &deliver.RecipientResult{Busy: true}); !full {
-			t.Error("a refused connection counts as a failure while another one is open")
+			t.Error("a refused connection counted as a failure while another was open")
 		}
 		wantState(t, &h, false, hostFull)
 		h.release(hostAddr, nil)
@@ -358,11 +358,11 @@ func TestOneDeliveryTriesHostThatWasDown(t *testing.T) {
 		wantState(t, &h, false, hostReady)
 		h.release(hostAddr, down)
 		wantState(t, &h, false, hostDown)
-		wantState(t, &h, true, hostReady) // the last attempt of a message
+		wantState(t, &h, true, hostReady) // a message's last attempt
 		h.release(hostAddr, down)
 		time.Sleep(time.Minute)
 		wantState(t, &h, false, hostReady)
-		wantState(t, &h, false, hostDown) // until the result of the other delivery
+		wantState(t, &h, false, hostDown) // until the other delivery finishes
 		h.release(hostAddr, nil)
 		wantState(t, &h, false, hostReady)
 	})

@@ -139,7 +139,7 @@ func brokenPipeliningServer(c net.Conn, groupReplies string, stored *atomic.Int3
 func TestMismatchedPipelinedRepliesAreIgnored(t *testing.T) {
 	for name, row := range map[string]struct {
 		replies   string
-		suspended bool // the server gets no further groups
+		suspended bool // pipelining is suspended for the server
 	}{
 		"one reply too many":                       {"250,250,250,550,250,354", true},
 		"one too many, so DATA gets a refusal":     {"250,250,250,250,550,354", true},
@@ -177,17 +177,17 @@ func TestMismatchedPipelinedRepliesAreIgnored(t *testing.T) {
 					return connections.Load() == 2
 				}
 				if !getsGroup() {
-					t.Error("the first message was not tried in a group")
+					t.Error("the first message wasn't pipelined")
 				}
 				time.Sleep(noPipeliningTTL - time.Minute)
 				if got := getsGroup(); got == row.suspended {
-					t.Errorf("the server gets another group within the hour: %t", got)
+					t.Errorf("pipelining within the hour = %t, want the opposite", got)
 				}
 				time.Sleep(2 * time.Minute)
 				if !getsGroup() {
-					t.Error("the server gets no group after the hour")
+					t.Error("pipelining didn't resume after an hour")
 				}
-				time.Sleep(2 * time.Hour) // until the sessions of the server have ended
+				time.Sleep(2 * time.Hour) // let the server's sessions finish
 			})
 		})
 	}
@@ -217,7 +217,7 @@ func TestConnectionIsNotKeptAfterAnAbandonedGroup(t *testing.T) {
 	wantResults(t, send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), "451d 451d")
 	f.wantMessages(t, 0)
 	if len(tr.idle) > 0 {
-		t.Error("the connection is kept")
+		t.Error("the connection was kept in the pool")
 	}
 }
 

@@ -113,7 +113,7 @@ func TestRejectedRecipientIsNotRetriedOnNewConnection(t *testing.T) {
 	send(t, tr, newAttempt(addr, "a@x.test"))
 	wantResults(t, send(t, tr, newAttempt(addr, "a@x.test", "b@x.test")), "250 550")
 	if n := strings.Count(strings.Join(f.commandsReceived(), "\n"), "RCPT TO:<b@x.test>"); n != 1 {
-		t.Errorf("%d RCPT commands for the refused recipient", n)
+		t.Errorf("got %d RCPT commands for the rejected recipient", n)
 	}
 }
 

@@ -51,7 +51,7 @@ func TestProbeVerifiesCertificate(t *testing.T) {
 	tr := newTransport(t)
 	tr.Hop = trust(serverTLS(t))
 	if err := tr.Probe(t.Context(), addr); err == nil {
-		t.Error("an unknown issuer is accepted")
+		t.Error("a certificate from an unknown issuer was accepted")
 	}
 	tr.Hop = trust(config)
 	if err := tr.Probe(t.Context(), addr); err != nil {
@@ -68,7 +68,7 @@ func TestProbeWithoutServer(t *testing.T) {
 	l.Close()
 	for _, addr := range []string{"lmtp://" + closed, "lmtp:///nowhere/lmtp.sock", "smtp://"} {
 		if err := newTransport(t).Probe(t.Context(), addr); err == nil {
-			t.Errorf("the probe of %s succeeds", addr)
+			t.Errorf("the probe of %s succeeded, want an error", addr)
 		}
 	}
 }

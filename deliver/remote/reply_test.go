@@ -29,7 +29,7 @@ func TestSoftenRejection(t *testing.T) {
 			t.Errorf("%s: got %s, want %d", text, got.String(), want.configured)
 		}
 		if got := softenRejection(r, stranger); got.Code != want.stranger {
-			t.Errorf("%s, from a stranger: got %s, want %d", text, got.String(), want.stranger)
+			t.Errorf("%s, from an MX host: got %s, want %d", text, got.String(), want.stranger)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func TestMailIsDeferredIfMailboxServerRejectsMember(t *testing.T) {
 func TestReplyIsStrippedOfControlCharacters(t *testing.T) {
 	for _, text := range []string{"saved\x1b[2K", "2.0.0 saved\x1b[2K"} {
 		if got := parseReply(250, text).Text; got != "saved [2K" {
-			t.Errorf("%q becomes %q", text, got)
+			t.Errorf("%q was changed to %q", text, got)
 		}
 	}
 }

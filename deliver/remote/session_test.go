@@ -167,7 +167,7 @@ func TestLogin(t *testing.T) {
 			server := f.listen(t)
 			tr.Credential = func(name, addr string) (Credential, error) {
 				if addr != server {
-					t.Errorf("the credential was requested for %s, and not for %s", addr, server)
+					t.Errorf("the credential was requested for %s, want %s", addr, server)
 				}
 				if name != "isp" {
 					t.Errorf("credential %q was requested", name)
@@ -207,7 +207,7 @@ func TestLoginWithToken(t *testing.T) {
 			}
 			reply := send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test"))[0].Reply
 			if reply.Permanent() || !strings.Contains(reply.String(), c.reply) {
-				t.Errorf("reply %s, want one with %q that returns no mail", reply.String(), c.reply)
+				t.Errorf("got reply %s, want one that contains %q and doesn't bounce the mail", reply.String(), c.reply)
 			}
 			if got := strings.Join(f.logins, ","); got != c.login {
 				t.Errorf("login %q, want %q", got, c.login)
@@ -289,7 +289,7 @@ func TestParseTarget(t *testing.T) {
 	}
 	for _, addr := range []string{"", "lmtp:", "lmtp://", "smtp:///path", "http://x", "lmtp://u@x", "lmtp://x/path", "smtp://x?y", "maildir:/x", "smtp://x:port"} {
 		if _, err := parseTarget(addr); err == nil {
-			t.Errorf("%q is accepted", addr)
+			t.Errorf("%q was accepted, want an error", addr)
 		}
 	}
 }

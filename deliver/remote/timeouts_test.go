@@ -29,7 +29,7 @@ func TestSilentServer(t *testing.T) {
 				begin := time.Now()
 				wantResults(t, tr.Deliver(context.Background(), newAttempt("smtp://mx.example:24", "a@x.test")), c.want)
 				if took := time.Since(begin); took != c.within {
-					t.Errorf("after %v, want %v", took, c.within)
+					t.Errorf("timed out after %v, want %v", took, c.within)
 				}
 			})
 		})
@@ -60,7 +60,7 @@ func TestServerStopsReadingMessage(t *testing.T) {
 		begin := time.Now()
 		wantResults(t, tr.Deliver(context.Background(), a), "451")
 		if took := time.Since(begin); took != writeTimeout {
-			t.Errorf("after %v, want %v", took, writeTimeout)
+			t.Errorf("timed out after %v, want %v", took, writeTimeout)
 		}
 		tr.Close()
 		server.Close()
@@ -76,7 +76,7 @@ func TestDeliveryStopsWhenContextIsDone(t *testing.T) {
 		begin := time.Now()
 		wantResults(t, tr.Deliver(ctx, newAttempt("smtp://mx.example", "a@x.test")), "451d")
 		if took := time.Since(begin); took != time.Second {
-			t.Errorf("after %v", took)
+			t.Errorf("timed out after %v", took)
 		}
 	})
 }
