@@ -57,7 +57,7 @@ func TestSecretsAreNotLogged(t *testing.T) {
 			}
 		}
 		if !strings.Contains(log.String(), "stage=auth") {
-			t.Errorf("refusals are not logged:\n%s", &log)
+			t.Errorf("rejections weren't logged:\n%s", &log)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func TestUserIsChargedUnlessItsHostIsExempt(t *testing.T) {
 		p.send("x\r\n.\r\n")
 		p.want("250")
 		if got := q.take()[0].Trace.Client; got != want {
-			t.Errorf("with the exempt network %s, %+v is charged, want %+v", exempt, got, want)
+			t.Errorf("with exempt network %s, charged %+v, want %+v", exempt, got, want)
 		}
 	}
 }
@@ -149,7 +149,7 @@ func TestAuthThrottle(t *testing.T) {
 			g.withdrawAttempt(x)
 		}
 	}
-	for range maxAddressFailures { // the limit also holds for known addresses
+	for range maxAddressFailures { // the limit also applies to known addresses
 		g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now)
 	}
 	if _, ok := g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now); ok {
@@ -182,13 +182,13 @@ func TestAuthThrottleLimitsWholeNetwork(t *testing.T) {
 		t.Error("another network is blocked")
 	}
 	if _, ok := g.startAttempt("2001:db8:1:ffff::/64", "2001:db8:1::/48", "anna", now); !ok {
-		t.Error("an address from which the user has logged in before is blocked")
+		t.Error("an address that the user had logged in from was blocked")
 	}
 }
 
 func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	var g authThrottle
@@ -201,7 +201,7 @@ func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 	}
 	for _, n := range []int{len(g.failures.current), len(g.failures.previous), len(g.successes.current), len(g.successes.previous)} {
 		if n > maxWindowKeys+2 {
-			t.Errorf("%d keys are kept", n)
+			t.Errorf("the throttle holds %d keys", n)
 		}
 	}
 }
@@ -237,7 +237,7 @@ func TestPasswordGuessingIsSlow(t *testing.T) {
 		begun = time.Now()
 		await.Sleep(s.ctx, time.Hour)
 		if took := time.Since(begun); took != time.Minute {
-			t.Errorf("the wait ended after %s, want 1m, when the server was closed", took)
+			t.Errorf("the delay lasted %s, want 1m, when the server was closed", took)
 		}
 	})
 }

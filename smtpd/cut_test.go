@@ -12,7 +12,7 @@ import (
 // message may be accepted.
 func TestCutAnywhere(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 	const body = "a: b\r\n\r\n..x\r\n.y\r\n"
 	scripts := map[string]string{
@@ -121,7 +121,7 @@ func TestCutStartTLS(t *testing.T) {
 		p.Conn.(*net.TCPConn).CloseWrite()
 		rest := p.rest()
 		if _, after, ok := strings.Cut(rest, "220 2.0.0"); ok && strings.Contains(after, "\r\n250") || strings.Contains(rest, "421") && ok {
-			t.Fatalf("cut at %d: clear text after STARTTLS: %q", n, rest)
+			t.Fatalf("cut at %d: plaintext after STARTTLS: %q", n, rest)
 		}
 		p.Close()
 	}
@@ -153,7 +153,7 @@ func (c *cutter) Write(p []byte) (int, error) {
 // close_notify alert. That must not be mistaken for the end of a message.
 func TestCutInsideTLSRecords(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	const text = "MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n"
@@ -205,7 +205,7 @@ func TestCutInsideTLSRecords(t *testing.T) {
 			p.Close()
 		}
 		s.Close()
-		// Only close_notify follows the final dot. It has 24 bytes in TLS 1.3.
+		// Only close_notify follows the final dot. It's 24 bytes in TLS 1.3.
 		if got := len(q.take()) - 1; got != answered || got > 30 || got == 0 {
 			t.Errorf("%s: %d messages of %d sessions cut, %d answered", how, got, total, answered)
 		}

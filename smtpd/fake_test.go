@@ -43,7 +43,7 @@ type queue struct {
 	readyErr, usersErr                       error
 	chargeErr                                error
 	panics                                   bool          // Write panics
-	hold                                     chan struct{} // if it is set, commits wait until it is closed
+	hold                                     chan struct{} // if set, commits block until it's closed
 	committing                               chan struct{} // receives a value for each waiting commit
 }
 
@@ -259,7 +259,7 @@ type peer struct {
 	t testing.TB
 	net.Conn
 	r     *bufio.Reader
-	early bool // does not wait for the reply to EHLO
+	early bool // doesn't wait for the EHLO reply
 }
 
 func dialRaw(t testing.TB, addr string) *peer {
@@ -344,7 +344,7 @@ func (p *peer) cmd(line, want string) string {
 
 // rest reads until the connection is closed and returns the data.
 func (p *peer) rest() string {
-	b, _ := io.ReadAll(p.r) // a reset also ends the connection
+	b, _ := io.ReadAll(p.r) // a reset also closes the connection
 	return string(b)
 }
 

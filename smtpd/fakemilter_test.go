@@ -23,7 +23,7 @@ const milterReply = " (filter)"
 type fakeMilter struct {
 	t     testing.TB
 	l     net.Listener
-	steps uint32 // protocol steps in its reply to the option negotiation
+	steps uint32 // protocol flags sent during option negotiation
 
 	mu    sync.Mutex
 	rules []rule

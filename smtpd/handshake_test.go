@@ -50,7 +50,7 @@ func TestFailedHandshakeIsLogged(t *testing.T) {
 			}
 			for _, want := range []string{"TLS handshake failed: ", " remote=127.0.0.1 ", " listener=" + plain + " ", c.reason} {
 				if !strings.Contains(log.String(), want) {
-					t.Errorf("the log lacks %q:\n%s", want, log)
+					t.Errorf("the log doesn't contain %q:\n%s", want, log)
 				}
 			}
 		})
@@ -76,13 +76,13 @@ func TestFailedHandshakesDoNotFloodTheLog(t *testing.T) {
 // Load balancers connect every few seconds to see whether the port is open.
 func TestHealthCheckIsNotAFailedHandshake(t *testing.T) {
 	s, log, _, implicit := handshakeServer(t)
-	for _, linger := range []int{-1, 0} { // closed with FIN, and with RST
+	for _, linger := range []int{-1, 0} { // close with FIN, then with RST
 		p := dialRaw(t, implicit)
 		p.Conn.(*net.TCPConn).SetLinger(linger)
 		p.Close()
 	}
 	dialRaw(t, implicit).secure().cmd("QUIT", "220")
-	for s.Counts().Open > 0 { // until the server has noticed that they are closed
+	for s.Counts().Open > 0 { // wait for the server to notice that they're closed
 		time.Sleep(time.Millisecond)
 	}
 	s.Close()

@@ -90,7 +90,7 @@ func (h *hostile) RemoteAddr() net.Addr             { return &net.TCPAddr{IP: h.
 // eventually be disconnected.
 func TestHostileSessions(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 	const sessions = 10_000
 	kinds := []hostile{
@@ -121,7 +121,7 @@ func TestHostileSessions(t *testing.T) {
 		}
 		took := (memoryInUse() - before) / sessions
 		t.Logf("a session uses %d bytes on average", took)
-		if took > 48<<10 { // a quarter of them has a message buffer of 64 KiB
+		if took > 48<<10 { // a quarter of them have a 64 KiB message buffer
 			t.Errorf("a session uses %d bytes on average", took)
 		}
 		time.Sleep(2 * time.Hour)

@@ -62,12 +62,12 @@ func TestProxiedClientGetsForwardConfirmedName(t *testing.T) {
 		p.send(envelope + "RCPT TO:<trap@example.org>\r\n")
 		p.want("250", "250")
 		if got := p.reply(); !strings.HasPrefix(got, c.refusal) {
-			t.Errorf("%s: the refusal of the filter became %q", c.address, got)
+			t.Errorf("%s: the filter's rejection became %q", c.address, got)
 		}
 		p.send("BDAT 2 LAST\r\n\r\n")
 		p.want("250")
 		if got := q.take()[0].Trace.Name; got != c.name {
-			t.Errorf("%s: the Received field has the name %q, want %q", c.address, got, c.name)
+			t.Errorf("%s: the Received header has name %q, want %q", c.address, got, c.name)
 		}
 		if err := fake.waitSeen("connect", `"connect `+cmp.Or(c.name, "["+c.address+"]")+" 4 "+c.address+`"`); err != nil {
 			t.Error(err)
@@ -82,10 +82,10 @@ func TestUnresponsiveResolverOnlyDelaysFilters(t *testing.T) {
 		lookup := s.startNameLookup(netip.MustParseAddr("192.0.2.11"))
 		lookup.peek()
 		if waited := time.Since(begun); waited != 0 {
-			t.Errorf("the Received field waited %v", waited)
+			t.Errorf("the Received header waited %v for the lookup", waited)
 		}
 		if _, failed := lookup.await(); !failed {
-			t.Error("the client counts as one without a name")
+			t.Error("the client was treated as having no name")
 		}
 		if waited := time.Since(begun); waited != nameTimeout {
 			t.Errorf("the filters waited %v, want %v", waited, nameTimeout)
@@ -117,16 +117,16 @@ func TestRunningLookupsAreLimited(t *testing.T) {
 		waiting := s.startNameLookup(client)
 		synctest.Wait()
 		if asked := resolver.asked.Load(); asked != maxLookups {
-			t.Errorf("the resolver got %d questions, want %d", asked, maxLookups)
+			t.Errorf("the resolver got %d queries, want %d", asked, maxLookups)
 		}
 		if name, _ := waiting.await(); name == "" {
-			t.Error("the client has no name, although the other lookups have ended in time")
+			t.Error("the client has no name, although the other lookups finished in time")
 		}
 		for range maxLookups {
 			s.lookupSemaphore <- struct{}{}
 		}
 		if _, failed := s.startNameLookup(client).await(); !failed {
-			t.Error("a client that was not looked up counts as one without a name")
+			t.Error("a client that wasn't looked up was treated as having no name")
 		}
 	})
 }
@@ -135,7 +135,7 @@ func TestLoopbackClientIsNotLookedUp(t *testing.T) {
 	s := newServer(Config{Resolver: fakeResolver{}})
 	for _, addr := range []string{"127.0.0.9", "::1"} {
 		if s.startNameLookup(netip.MustParseAddr(addr)) != nil {
-			t.Errorf("%s is looked up", addr)
+			t.Errorf("%s was looked up", addr)
 		}
 	}
 }

@@ -121,7 +121,7 @@ func nonRelayingListeners() map[string]Listener {
 // destination.
 func TestNeverAnOpenRelay(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 	for name, d := range nonRelayingListeners() {
 		for _, from := range []string{"", "a@b.example", "bob@corp.example", "victim@evil.example", "postmaster@[127.0.0.1]"} {
@@ -141,7 +141,7 @@ func tryToRelay(t *testing.T, d Listener, from string) {
 			p = p.secure()
 		}
 		p.want("220")
-		if d.Auth != AuthOff { // a wrong password gives no rights
+		if d.Auth != AuthOff { // a wrong password grants nothing
 			p.send(hello + "AUTH PLAIN AGFubmEAd3Jvbmc=\r\n")
 			p.want("250")
 			if r := p.reply(); !strings.HasPrefix(r, "535") && !strings.HasPrefix(r, "454 4.7.0 Too many failed") {
@@ -170,12 +170,12 @@ func tryToRelay(t *testing.T, d Listener, from string) {
 	}
 	for _, m := range q.take() {
 		if m.Envelope.Relay {
-			t.Errorf("the envelope has the right to relay: %v", m.Envelope)
+			t.Errorf("the envelope has relay permission: %v", m.Envelope)
 		}
 		now, _ := directory.Resolve(relayDirectory{}, m.Envelope.Recipients, m.Envelope.Relay, 100)
 		for _, r := range now {
 			if r.Kind == directory.ToRelay && r.Address != "victim@partner.example" {
-				t.Errorf("a message for %v is relayed to %s by %s", m.Envelope.Recipients, r.Address, r.NextHop)
+				t.Errorf("a message for %v would be relayed to %s via %s", m.Envelope.Recipients, r.Address, r.NextHop)
 			}
 		}
 	}
@@ -230,7 +230,7 @@ func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
 		p.cmd("x\r\n.", "250")
 
 		if got := q.take()[0].Envelope.ReversePath; got != "" {
-			t.Errorf("%q has become %q, want the null sender", sender, got)
+			t.Errorf("%q became %q, want the null sender", sender, got)
 		}
 	}
 }

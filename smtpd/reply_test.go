@@ -85,7 +85,7 @@ func TestClientAddress(t *testing.T) {
 			t.Errorf("%s: %s", tt.ip, got)
 		}
 		if got := clientNetwork(addr).String(); got != tt.limit {
-			t.Errorf("%s counts for %s", tt.ip, got)
+			t.Errorf("%s is counted under %s", tt.ip, got)
 		}
 	}
 	if got := traceAddress(ipAddress(&net.UnixAddr{Name: "x"})); got != "unknown" {

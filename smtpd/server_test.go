@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	before := runtime.NumGoroutine()
 	code := m.Run()
 	if flag.Lookup("test.fuzz").Value.String() != "" {
-		before++ // the fuzzer listens for signals, and that goroutine never ends
+		before++ // the fuzzer's signal goroutine never exits
 	}
 	for range 100 {
 		if runtime.NumGoroutine() <= before {
@@ -42,7 +42,7 @@ func TestMain(m *testing.M) {
 func TestPythonClient(t *testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
-		t.Skip("no python3")
+		t.Skip("python3 is not installed")
 	}
 	q := &queue{}
 	_, plain, implicit := startTLS(t, testConfig(q))
@@ -101,7 +101,7 @@ func TestRecipientLimit(t *testing.T) {
 // limit is exceeded.
 func TestMemoryOfRecipients(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("slow test, skipped in short mode")
 	}
 
 	const sessions, recipients = 10, 1000
@@ -128,7 +128,7 @@ func TestMemoryOfRecipients(t *testing.T) {
 	p := peers[0]
 	p.send("RSET\r\nMAIL FROM:<a@b.example>\r\n")
 	p.want("250", "250")
-	for i := range guaranteedRecipients + 5 { // a repeated recipient uses memory, too
+	for i := range guaranteedRecipients + 5 { // a duplicate recipient uses memory too
 		p.send("RCPT TO:<again@example.org>\r\n")
 		if i < guaranteedRecipients {
 			p.want("250")
@@ -140,7 +140,7 @@ func TestMemoryOfRecipients(t *testing.T) {
 	p.want("354", "250")
 	s.Close()
 	if n := s.recipientBytes.Load() - maxRecipientMemory; n != 0 {
-		t.Errorf("%d bytes are counted after all clients have disconnected", n)
+		t.Errorf("%d bytes are still counted after all clients disconnected", n)
 	}
 }
 
@@ -161,7 +161,7 @@ func TestTooManyErrors(t *testing.T) {
 		n := 0
 		for r := ""; !strings.HasPrefix(r, tt.reply.Reply().String()); n++ {
 			if p.send(tt.cmd + "\r\n"); n > 200 {
-				t.Fatalf("%s: the connection stays open", tt.cmd)
+				t.Fatalf("%s: the connection is still open", tt.cmd)
 			}
 			r = p.reply()
 		}
@@ -213,7 +213,7 @@ func TestIdleSessionIsEvicted(t *testing.T) {
 		p.want("250")
 	}
 	if got := s.Shortage(); got.Evicted != 2 || got.Rejected != 1 || s.Counts().Open != 4 {
-		t.Errorf("%+v with %d open sessions, want 2 closed, 1 refused and 4 open", got, s.Counts().Open)
+		t.Errorf("got %+v with %d open sessions, want 2 evicted, 1 rejected and 4 open", got, s.Counts().Open)
 	}
 }
 
@@ -253,7 +253,7 @@ func TestDrain(t *testing.T) {
 	open.want("250", "354")
 	select {
 	case err := <-drained:
-		t.Fatal("Drain has returned while a transaction was open", err)
+		t.Fatal("Drain returned while a transaction was open", err)
 	default:
 	}
 	open.send("x\r\n.\r\nQUIT\r\n")
@@ -299,7 +299,7 @@ func TestClose(t *testing.T) {
 			synctest.Wait()
 			s.Close()
 			if err := s.Serve(l, Listener{}); err == nil {
-				t.Error("Serve works after Close")
+				t.Error("Serve succeeded after Close")
 			}
 		})
 	}
@@ -360,11 +360,11 @@ func TestTraceAndLog(t *testing.T) {
 		"message_id=<m@b>", "recipients=1",
 		"rejected: stage=other reply=\"500 5.5.2", "rejected: stage=idle", "sender=a@b.example"} {
 		if !strings.Contains(log.String(), want) {
-			t.Errorf("the log lacks %q:\n%s", want, log.String())
+			t.Errorf("the log doesn't contain %q:\n%s", want, log.String())
 		}
 	}
 	if strings.Contains(log.String(), "Secret") {
-		t.Error("the log contains text of the message")
+		t.Error("the log contains message content")
 	}
 	n := s.Counts()
 	if n.Open != 0 || n.Connections != 1 || n.Sessions != 1 || n.Received != 1 || n.Bytes != int64(len(m.body)) ||

@@ -26,7 +26,7 @@ const evil = "MAIL FROM:<evil@b.example>\r\nRCPT TO:<victim@example.org>\r\nDATA
 // We only accept CRLF "." CRLF. Everything before it must be stored as text or
 // rejected, and never run as commands.
 var smuggling = []struct {
-	name, in string // text after DATA, without the true end
+	name, in string // text after DATA, without the real terminator
 	want     string // stored text
 }{
 	{"LF.LF", "a\n.\n" + evil, "a\r\n.\r\n" + evil + "\r\n"},
@@ -169,7 +169,7 @@ func (h *nextHop) body(r *bufio.Reader) bool {
 		for _, end := range h.ends {
 			if strings.HasSuffix(text, end) {
 				if b == '\r' && follows(r, '\n') {
-					_, _ = r.ReadByte() // the LF after the CR belongs to the end, too
+					_, _ = r.ReadByte() // the LF after the CR is part of the terminator too
 				}
 				h.mu.Lock()
 				defer h.mu.Unlock()
@@ -283,7 +283,7 @@ func TestInjectedRepliesAfterSTARTTLS(t *testing.T) {
 	if got := out.Deliver(ctx, a); len(got) != 1 || !got[0].Reply.Temporary() {
 		t.Errorf("got %+v, want a temporary failure", got)
 	}
-	if sent := <-received; sent != "" && sent[0] != 0x16 || strings.Contains(sent, "MAIL") { // perhaps the first record of a handshake
+	if sent := <-received; sent != "" && sent[0] != 0x16 || strings.Contains(sent, "MAIL") { // may be the first TLS handshake record
 		t.Errorf("the client sent %.80q", sent)
 	}
 }

@@ -65,7 +65,7 @@ func FuzzSubject(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value string) {
 		got := decodeSubject(value)
 		if len(got) > maxFieldLength || !utf8.ValidString(got) || strings.ContainsFunc(got, mail.IsControl) {
-			t.Errorf("%q is not harmless", got)
+			t.Errorf("%q isn't safe to display", got)
 		}
 	})
 }

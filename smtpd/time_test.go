@@ -232,16 +232,16 @@ func TestKnownRecipientsWaitAsLongAsUnknownOnes(t *testing.T) {
 		}
 		first, second := begin(net.IPv4(192, 0, 2, 1)), begin(net.IPv4(192, 0, 2, 2))
 		first.cmd("RCPT TO:<no1@example.org>", "550")
-		first.send("RCPT TO:<no2@example.org>\r\n") // it does not wait for the reply
+		first.send("RCPT TO:<no2@example.org>\r\n") // without waiting for the reply
 		synctest.Wait()
 		begun := time.Now()
 		begin(net.IPv4(198, 51, 100, 1)).cmd("RCPT TO:<c@example.org>", "250")
 		if took := time.Since(begun); took != 0 {
-			t.Errorf("another network has waited for %s", took)
+			t.Errorf("another network was delayed by %s", took)
 		}
 		second.cmd("RCPT TO:<c@example.org>", "250")
 		if took := time.Since(begun).Round(time.Second); took != 20*time.Second {
-			t.Errorf("the same network has waited for %s, want 20s", took)
+			t.Errorf("the same network was delayed by %s, want 20s", took)
 		}
 		first.want("550")
 	})
@@ -266,7 +266,7 @@ func TestMessagesFromUntrustedClientAreChargedToItsNetwork(t *testing.T) {
 			p.cmd("DATA", "354")
 			p.cmd("x\r\n.", "250")
 			if got := q.take()[0].Trace.Client; got != want {
-				t.Errorf("%s: %+v is charged, want %+v", address, got, want)
+				t.Errorf("%s: charged %+v, want %+v", address, got, want)
 			}
 		}
 	})

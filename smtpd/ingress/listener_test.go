@@ -186,7 +186,7 @@ func TestCertificateIsReloaded(t *testing.T) {
 	writeCertificate(t, dir, 3, until)
 	wantSerial(3)
 	if _, err := c.refresh(); err != nil {
-		t.Error("the error of a corrected certificate is still reported:", err)
+		t.Error("the error is still reported after the certificate was fixed:", err)
 	}
 }
 
@@ -210,13 +210,13 @@ func TestFilesAreReloadedAfterTransientError(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !errors.Is(certErr, syscall.EMFILE) || !errors.Is(clients.watch.Err, syscall.EMFILE) {
-		t.Errorf("without file descriptors, the errors are %v and %v, want EMFILE", certErr, clients.watch.Err)
+		t.Errorf("with no file descriptors left, got errors %v and %v, want EMFILE", certErr, clients.watch.Err)
 	}
 	if _, err := certificates.open(certFile, keyFile, false); err != nil {
-		t.Errorf("the error of the certificate has not passed: %v", err)
+		t.Errorf("the certificate error didn't clear: %v", err)
 	}
 	if _, err := clients.refresh(); err != nil {
-		t.Errorf("the error of the CA has not passed: %v", err)
+		t.Errorf("the CA error didn't clear: %v", err)
 	}
 }
 
@@ -270,9 +270,9 @@ func TestPermissionsChangeFileState(t *testing.T) {
 		t.Fatal(err)
 	}
 	was := statFile(path)
-	time.Sleep(20 * time.Millisecond) // the kernel's clock has steps of some milliseconds
+	time.Sleep(20 * time.Millisecond) // the kernel's clock has a granularity of a few milliseconds
 	if !files.IsSameVersion(was, statFile(path)) {
-		t.Error("an unchanged file counts as changed")
+		t.Error("an unchanged file was reported as changed")
 	}
 	if err := os.Chmod(path, 0o640); err != nil {
 		t.Fatal(err)

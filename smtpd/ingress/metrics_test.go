@@ -27,7 +27,7 @@ func TestMetrics(t *testing.T) {
 	for _, name := range []string{"connections", "connections_total", "sessions_total", "received_messages_total", "received_bytes_total", "auth_total",
 		"proxy_errors_total", "tls_errors_total", "commit_seconds"} {
 		if !got["mailraft_smtp_"+name] {
-			t.Errorf("mailraft_smtp_%s is missing in %v", name, got)
+			t.Errorf("mailraft_smtp_%s is missing from %v", name, got)
 		}
 	}
 }

@@ -40,8 +40,8 @@ func TestListenerWithInvalidFile(t *testing.T) {
 	for _, tt := range []struct {
 		name, listener string
 		faulty         string // the file that is missing at first
-		open           bool   // the listener opens nevertheless
-		later          string // reported if the file becomes faulty while the listener is open
+		open           bool   // the listener opens anyway
+		later          string // reported if the file becomes invalid while the listener is open
 	}{
 		{"optional certificate", `role = "mx"`, "cert.pem", true, "will not offer TLS after a restart"},
 		{"key of an optional certificate", `role = "mx"`, "key.pem", true, "will not offer TLS after a restart"},

@@ -25,7 +25,7 @@ func TestSessionWithoutFiltersAcceptsEverything(t *testing.T) {
 		t.Error(err)
 	}
 	if id := s.ID(); id != "" {
-		t.Errorf("the message has the id %q", id)
+		t.Errorf("unexpected message ID %q", id)
 	}
 	s.Abort()
 	s.Close()
@@ -33,8 +33,8 @@ func TestSessionWithoutFiltersAcceptsEverything(t *testing.T) {
 
 func TestUnresponsiveFilterIsMarkedUnavailable(t *testing.T) {
 	for name, c := range map[string]struct {
-		cmd    byte   // command that gets another answer
-		answer string // empty: none
+		cmd    byte   // command whose response is overridden
+		answer string // empty for no response
 		took   time.Duration
 	}{
 		"negotiation":      {cmdOptions, "", time.Second},
@@ -70,7 +70,7 @@ func TestUnresponsiveFilterIsMarkedUnavailable(t *testing.T) {
 				}
 				state := f.State()
 				if !state.Unavailable || state.Error == "" {
-					t.Errorf("the filter is not reported as away: %+v", state)
+					t.Errorf("the filter is not reported as unavailable: %+v", state)
 				}
 				if state.Open != 0 {
 					t.Errorf("%d connections are still open", state.Open)
@@ -97,7 +97,7 @@ func TestUnreachableFilterIsTriedOncePerDelay(t *testing.T) {
 			}
 		}
 		if n := fake.opened.Load(); n != 1 {
-			t.Errorf("there were %d attempts to connect, want 1", n)
+			t.Errorf("got %d connection attempts, want 1", n)
 		}
 	})
 }
@@ -116,7 +116,7 @@ func TestReplyClosesConnectionIfFilterStaysUnavailable(t *testing.T) {
 		}
 		time.Sleep(maxRestartTime + time.Second)
 		if _, err := sendMessage(beginSession(t.Context(), f), sampleMessage); replyCode(err) != 421 {
-			t.Errorf("after a long failure: got %v, want 421", err)
+			t.Errorf("after a long outage: got %v, want 421", err)
 		}
 	})
 }
@@ -128,19 +128,19 @@ func TestProbeDetectsFilterRecovery(t *testing.T) {
 		f := fake.filter(t, Config{})
 		f.Probe(t.Context(), time.Minute)
 		if !f.State().Unavailable {
-			t.Error("the filter is not reported as away")
+			t.Error("the filter is not reported as unavailable")
 		}
 		fake.refuse.Store(false)
 		time.Sleep(reconnectDelay)
 		f.Probe(t.Context(), time.Minute)
 		if state := f.State(); state.Unavailable || state.Error != "" {
-			t.Errorf("the filter is still reported as away: %+v", state)
+			t.Errorf("the filter is still reported as unavailable: %+v", state)
 		}
 
 		n := fake.opened.Load()
 		f.Probe(t.Context(), time.Minute)
 		if fake.opened.Load() != n {
-			t.Error("a filter was probed that has just answered")
+			t.Error("the filter was probed although it had just responded")
 		}
 		s := beginSession(t.Context(), f)
 		if _, err := sendMessage(s, sampleMessage); err != nil {
@@ -195,11 +195,11 @@ func TestStoppingServerDoesNotWaitForFilters(t *testing.T) {
 			t.Errorf("the session ended after %v, want 1s", waited)
 		}
 		if f.State().Unavailable {
-			t.Error("the filter is reported as away")
+			t.Error("the filter is reported as unavailable")
 		}
 		s.Close()
 		if _, err := sendMessage(beginSession(ctx, f), sampleMessage); err == nil {
-			t.Error("a message was accepted after the server had stopped")
+			t.Error("a message was accepted after the server stopped")
 		}
 	})
 }
@@ -230,21 +230,21 @@ func TestMemoryDoesNotGrowWithMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := cap(s.spool.tail); n > 3*maxTail {
-		t.Errorf("the buffer of the spool has %d bytes", n)
+		t.Errorf("the spool's buffer has %d bytes", n)
 	}
 	if n := cap(s.peers[0].conn.out); n > 4*maxChunk {
-		t.Errorf("the buffer of the connection has %d bytes", n)
+		t.Errorf("the connection's buffer has %d bytes", n)
 	}
 	if want := int64(size+maxChunk-1) / maxChunk; pieces.Load() != want {
 		t.Errorf("the body was sent in %d pieces, want %d", pieces.Load(), want)
 	}
 	file := s.spool.file
 	if _, err := os.Stat(file.Name()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the spool has a name in the file system: %v", err)
+		t.Errorf("the spool file wasn't unlinked: %v", err)
 	}
 	s.Abort()
 	if err := file.Close(); !errors.Is(err, os.ErrClosed) {
-		t.Error("the spool stays open after the message")
+		t.Error("the spool is still open after the message")
 	}
 }
 
@@ -288,7 +288,7 @@ func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
 				t.Errorf("%s: got %v, want 451", name, err)
 			}
 			if f.State().Unavailable {
-				t.Errorf("%s: the filter is reported as away", name)
+				t.Errorf("%s: the filter is reported as unavailable", name)
 			}
 			synctest.Wait()
 			fake.changes = nil
@@ -304,7 +304,7 @@ func TestMessageIsNotAcceptedIfSpoolFails(t *testing.T) {
 	s := NewSession(t.Context(), []*Filter{f}, Client{SpoolDir: filepath.Join(t.TempDir(), "missing")})
 	defer s.Close()
 	if _, err := sendMessage(s, sampleMessage+strings.Repeat("x", maxTail)); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("got %v, want the error of the file system", err)
+		t.Errorf("got %v, want the file system error", err)
 	}
 }
 
@@ -456,7 +456,7 @@ func TestFilterThatFailsEveryMessageStaysUnavailable(t *testing.T) {
 
 		isRepaired.Store(true)
 		if _, err := sendMessage(beginSession(t.Context(), f), sampleMessage); err != nil || f.State().Unavailable {
-			t.Errorf("after the repair: got %v and %+v", err, f.State())
+			t.Errorf("after the filter recovered: got %v and %+v", err, f.State())
 		}
 	})
 }

@@ -17,7 +17,7 @@ func FuzzChanges(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string, one, two []byte) {
 		text = strings.ReplaceAll(strings.ReplaceAll(text, "\r", ""), "\n", "\r\n")
 		if text != "" && !strings.HasSuffix(text, "\r\n") {
-			text += "\r\n" // a received message always ends with a line end
+			text += "\r\n" // a received message always ends in CRLF
 		}
 		if len(one) == 0 || len(two) == 0 {
 			return
@@ -64,13 +64,13 @@ func FuzzReply(f *testing.F) {
 			return
 		}
 		if r.Code < 400 || r.Code > 599 {
-			t.Fatalf("%q became a reply with the code %d", data, r.Code)
+			t.Fatalf("%q became a reply with code %d", data, r.Code)
 		}
 		if r.Text == "" || strings.ContainsAny(r.String(), "\r\n\x00") {
 			t.Fatalf("%q became %q", data, r.String())
 		}
 		if r.Enhanced[0] != byte('0'+r.Code/100) {
-			t.Fatalf("%q became %q, where the codes differ", data, r.String())
+			t.Fatalf("%q became %q, whose codes don't match", data, r.String())
 		}
 	})
 }

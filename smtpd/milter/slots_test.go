@@ -20,7 +20,7 @@ func TestIdleSessionsLoseTheirSlot(t *testing.T) {
 		f := fake.filter(t, Config{MaxOpen: 2, ConnectTimeout: 5 * time.Second, WhenAway: Accept})
 		one, two, three := beginSession(t.Context(), f), beginSession(t.Context(), f), beginSession(t.Context(), f)
 
-		for _, s := range []*Session{one, two, one, three, one} { // three takes the slot of two
+		for _, s := range []*Session{one, two, one, three, one} { // three takes two's slot
 			if _, err := sendMessage(s, sampleMessage); err != nil {
 				t.Fatal(err)
 			}
@@ -33,14 +33,14 @@ func TestIdleSessionsLoseTheirSlot(t *testing.T) {
 			t.Errorf("%d connections were opened, want 3", n)
 		}
 
-		for _, s := range []*Session{one, two} { // both stay idle within a message
+		for _, s := range []*Session{one, two} { // both go idle in the middle of a message
 			if err := s.Mail(Sender{Helo: "c"}); err != nil {
 				t.Fatal(err)
 			}
 		}
 		begun := time.Now()
 		if _, err := sendMessage(three, sampleMessage); err != nil {
-			t.Errorf("no idle session has lost its slot: %v", err)
+			t.Errorf("no idle session's slot was revoked: %v", err)
 		}
 		if waited := time.Since(begun); waited < maxIdle/2 || waited > maxIdle {
 			t.Errorf("a session lost its slot after %v, want about %v", waited, maxIdle)
@@ -86,7 +86,7 @@ func TestWaitingSessionsGetFreeSlots(t *testing.T) {
 			}
 		}
 		if took := time.Since(begun); took != 10*time.Second {
-			t.Errorf("30 messages of one second took %v with 3 connections, want 10s", took)
+			t.Errorf("30 one-second messages took %v with 3 connections, want 10s", took)
 		}
 		synctest.Wait()
 		if n := f.State().Open; n != 0 {
@@ -163,8 +163,8 @@ func sendSlowly(s *Session, recipients int, pause func()) error {
 	return errors.Join(append(errs, err)...)
 }
 
-// A recipient that got 250 can't be rejected later, and must not be let through
-// against the filter's will.
+// A recipient that got 250 can't be rejected later, but must not be let through
+// if the filter rejects it.
 func TestRejectionAfterReconnectDefersMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var recipients atomic.Int32
@@ -202,7 +202,7 @@ func TestBusyFilterIsNotBypassed(t *testing.T) {
 			}()
 		}
 		if first, second := <-codes, <-codes; first != reply.FilterBusy.Code || second != 0 {
-			t.Errorf("got the codes %d and %d, want 421 and a success", first, second)
+			t.Errorf("got codes %d and %d, want 421 and a success", first, second)
 		}
 		if state := f.State(); state.Unavailable || state.Verdicts["failed"] != 0 || state.Verdicts["busy"] != 1 {
 			t.Errorf("got %+v, want one busy verdict and no failure", state)

@@ -60,11 +60,11 @@ func TestDovecotAcceptsLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u.Name != "anna@example.test" {
-		t.Errorf("got the user %q", u.Name)
+		t.Errorf("got user %q", u.Name)
 	}
 	want := "AUTH\t1\tPLAIN\tservice=smtp\tnologin\tsecured\trip=192.0.2.1\tresp=" + base64.StdEncoding.EncodeToString([]byte("\x00anna\x00s3 cret"))
 	if got := <-requests; got != want {
-		t.Errorf("got the request %q, want %q", got, want)
+		t.Errorf("got request %q, want %q", got, want)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestDovecotErrors(t *testing.T) {
 			d, _ := startDovecot(t, c.handshake, c.answer)
 			_, err := d.Authenticate(context.Background(), annasLogin)
 			if err == nil || !strings.Contains(err.Error(), c.want) {
-				t.Fatalf("got the error %v, want %q", err, c.want)
+				t.Fatalf("got error %v, want %q", err, c.want)
 			}
 			if denied := errors.Is(err, ErrDenied); denied != (c.want == ErrDenied.Error()) {
 				t.Errorf("denied: %t", denied)
@@ -104,14 +104,14 @@ func TestDovecotErrors(t *testing.T) {
 func TestMissingDovecotDoesNotDenyLogin(t *testing.T) {
 	d := Dovecot{Socket: filepath.Join(t.TempDir(), "missing")}
 	if _, err := d.Authenticate(context.Background(), annasLogin); err == nil || errors.Is(err, ErrDenied) {
-		t.Errorf("got the error %v", err)
+		t.Errorf("got error %v", err)
 	}
 }
 
 func TestInvalidLoginIsNotSentToDovecot(t *testing.T) {
 	for _, l := range []Login{{Name: "a\tb", Password: "x"}, {Name: "a", Password: "x\x00y"}, {Name: "", Password: "x"}} {
 		if _, err := (Dovecot{Socket: "/missing"}).Authenticate(context.Background(), l); !errors.Is(err, ErrDenied) {
-			t.Errorf("%+v: got the error %v, want ErrDenied", l, err)
+			t.Errorf("%+v: got error %v, want ErrDenied", l, err)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func TestLoginTimesOutIfDovecotHangs(t *testing.T) {
 		defer cancel()
 		defer context.AfterFunc(ctx, func() { client.Close() })()
 		if _, err := queryDovecot(client, Login{Name: "a", Password: "b"}); err == nil || errors.Is(err, ErrDenied) {
-			t.Errorf("got the error %v", err)
+			t.Errorf("got error %v", err)
 		}
 	})
 }
@@ -141,7 +141,7 @@ func FuzzDovecot(f *testing.F) {
 			io.Writer
 		}{strings.NewReader(input), io.Discard}, Login{Name: "anna", Password: "x"})
 		if (err == nil) != isValidName(u.Name) {
-			t.Errorf("%q: got the user %q and the error %v", input, u.Name, err)
+			t.Errorf("%q: got user %q and error %v", input, u.Name, err)
 		}
 		if err == nil && !strings.Contains("\n"+input, "\nOK\t1\t") {
 			t.Errorf("%q was accepted", input)

@@ -44,13 +44,13 @@ func openFile(t *testing.T, path string) (f *File, log *bytes.Buffer) {
 func expectLogin(t *testing.T, f *File, name, password string, want error) {
 	t.Helper()
 	if _, err := f.Authenticate(context.Background(), Login{Name: name, Password: password}); !errors.Is(err, want) {
-		t.Errorf("login as %q with the password %q: got %v, want %v", name, password, err, want)
+		t.Errorf("login as %q with password %q: got %v, want %v", name, password, err, want)
 	}
 }
 
 func TestFileMustExist(t *testing.T) {
 	if _, err := OpenFile(filepath.Join(t.TempDir(), "users"), hclog.NewNullLogger()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("got the error %v", err)
+		t.Errorf("got error %v", err)
 	}
 }
 
@@ -89,14 +89,14 @@ func TestFileIsReloadedAfterChange(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(anna.Senders) != 1 {
-		t.Errorf("after the change of the password, anna has the senders %q", anna.Senders)
+		t.Errorf("after the password change, anna has senders %q", anna.Senders)
 	}
 
 	if err := Remove(path, "bob"); err != nil {
 		t.Fatal(err)
 	}
 	expectLogin(t, f, "bob", "two", ErrDenied)
-	expectLogin(t, f, "bob", "three", ErrDenied) // the hash of anna is computed for an unknown user
+	expectLogin(t, f, "bob", "three", ErrDenied) // an unknown user is checked against anna's hash
 
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -133,7 +133,7 @@ func TestGuessesDoNotDelayOtherLogins(t *testing.T) {
 	path := newFile(t)
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := openFile(t, path)
-		_ = f.hashSlots.Acquire(t.Context(), maxHashes) // until all logins wait
+		_ = f.hashSlots.Acquire(t.Context(), maxHashes) // hold every slot until all logins are waiting
 		var guessed atomic.Int32
 		for range guesses {
 			go func() {
@@ -148,14 +148,14 @@ func TestGuessesDoNotDelayOtherLogins(t *testing.T) {
 		go func() {
 			_, err := f.Authenticate(t.Context(), Login{Name: "anna", Password: "one", Network: netip.MustParsePrefix("198.51.100.0/24")})
 			if n := guessed.Load(); err != nil || n > 2 {
-				t.Errorf("anna has logged in from a new address after %d guesses, want at most 2; error %v", n, err)
+				t.Errorf("anna logged in from a new address after %d guesses, want at most 2; error %v", n, err)
 			}
 		}()
 		synctest.Wait()
 		f.hashSlots.Release(1)
 		synctest.Wait()
 		if n := guessed.Load(); n != guesses || len(f.networkLocks) != 0 {
-			t.Errorf("%d of %d guesses were checked, and %d networks are remembered", n, guesses, len(f.networkLocks))
+			t.Errorf("%d of %d guesses were checked, and %d network locks remain", n, guesses, len(f.networkLocks))
 		}
 	})
 }
@@ -175,10 +175,10 @@ func TestFileIsReloadedAfterTransientError(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !errors.Is(err, syscall.EMFILE) {
-		t.Errorf("without file descriptors, the error is %v, want EMFILE", err)
+		t.Errorf("with no file descriptors left, got error %v, want EMFILE", err)
 	}
 	if err := f.Check(); err != nil {
-		t.Errorf("the error has not passed: %v", err)
+		t.Errorf("the error didn't clear: %v", err)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestParseErrorIncludesLineButNotPassword(t *testing.T) {
 func TestEditErrors(t *testing.T) {
 	path := newFile(t)
 	if err := Add(path, User{Name: "bob"}, "two"); err != nil {
-		t.Errorf("a repeated add: %v", err)
+		t.Errorf("repeating Add failed: %v", err)
 	}
 	for _, c := range []struct {
 		err  error
@@ -233,7 +233,7 @@ func TestEditErrors(t *testing.T) {
 		{Remove(path, "# comment"), ErrNoUser.Error()},
 	} {
 		if c.err == nil || !strings.Contains(c.err.Error(), c.want) {
-			t.Errorf("got the error %v, want %q", c.err, c.want)
+			t.Errorf("got error %v, want %q", c.err, c.want)
 		}
 	}
 }
@@ -259,14 +259,14 @@ func TestEditKeepsCommentsAndMode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if mode := info.Mode().Perm(); mode != 0o640 {
-		t.Errorf("the file has the mode %v, want 0640", mode)
+		t.Errorf("got file mode %v, want 0640", mode)
 	}
 	list, err := List(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(list) != 1 || list[0].Name != "bob" {
-		t.Errorf("the file has the users %v, want bob", list)
+		t.Errorf("got users %v, want bob", list)
 	}
 	if files, _ := os.ReadDir(dir); len(files) != 1 {
 		t.Errorf("the directory contains temporary files: %v", files)
@@ -275,7 +275,7 @@ func TestEditKeepsCommentsAndMode(t *testing.T) {
 
 func TestNewFileIsReadableByGroupOfDirectory(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root to change the group of the directory")
+		t.Skip("requires root to change the directory's group")
 	}
 	const group = 4321
 	dir := t.TempDir()
@@ -295,7 +295,7 @@ func TestNewFileIsReadableByGroupOfDirectory(t *testing.T) {
 			t.Errorf("the file belongs to %d:%d, want 0:%d", s.Uid, s.Gid, group)
 		}
 		if mode := info.Mode().Perm(); mode != 0o640 {
-			t.Errorf("the file has the mode %v, want 0640", mode)
+			t.Errorf("got file mode %v, want 0640", mode)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func TestParseHash(t *testing.T) {
 		good + "$", good[:len(good)-1] + "B", good + "!",
 		strings.Replace(good, "c29tZXNhbHRzb21l", strings.Repeat("AAAA", 22), 1), good + strings.Repeat("AAAA", 20)} {
 		if _, err := ParseHash(bad); !errors.Is(err, ErrHash) {
-			t.Errorf("%q: got the error %v, want ErrHash", bad, err)
+			t.Errorf("%q: got error %v, want ErrHash", bad, err)
 		}
 	}
 }

@@ -351,7 +351,7 @@ func FuzzAuth(f *testing.F) {
 			Rejected: func(c *Conn, stage string, _ int, _ string) {
 				if !slices.Contains([]string{"", "AUTH", "AUTH PLAIN", "AUTH LOGIN"}, c.Command()) &&
 					(stage == "auth" || strings.Contains(strings.ToUpper(c.Command()), "AUTH")) {
-					t.Fatalf("%q: the log has the command %q", in, c.Command())
+					t.Fatalf("%q: command %q would be logged", in, c.Command())
 				}
 			}})
 		c.tls = &tls.Conn{}
@@ -364,7 +364,7 @@ func FuzzAuth(f *testing.F) {
 			c.sendReply(mail.Replyf(250, "2.0.0", "OK"))
 		}
 		if wantResponses, wantLines := refAuth(string(in)); !slices.Equal(responses, wantResponses) || !slices.Equal(lines, wantLines) {
-			t.Fatalf("%q: got the responses %q and the lines %q, want %q and %q", in, responses, lines, wantResponses, wantLines)
+			t.Fatalf("%q: got responses %q and lines %q, want %q and %q", in, responses, lines, wantResponses, wantLines)
 		}
 	})
 }

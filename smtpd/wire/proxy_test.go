@@ -55,7 +55,7 @@ func TestReadProxyHeader(t *testing.T) {
 		}
 		for n := 1; n < len(c.in); n++ {
 			if _, err := readProxyHeader(strings.NewReader(c.in[:n])); !errors.Is(err, errProxyHeader) {
-				t.Errorf("%s: after %d bytes got the error %v", c.name, n, err)
+				t.Errorf("%s: after %d bytes got error %v", c.name, n, err)
 			}
 		}
 	}
@@ -90,18 +90,18 @@ func TestMalformedProxyHeader(t *testing.T) {
 		proxyV2("\x20\x00", 65535, strings.Repeat("x", 65535)),
 	} {
 		if h, err := readProxyHeader(strings.NewReader(in)); !errors.Is(err, errProxyHeader) {
-			t.Errorf("%.80q: got %+v and the error %v", in, h, err)
+			t.Errorf("%.80q: got %+v and error %v", in, h, err)
 		}
 	}
 }
 
 func TestConnectionErrorIsNotMalformedProxyHeader(t *testing.T) {
 	if _, err := readProxyHeader(strings.NewReader("")); err != io.EOF {
-		t.Errorf("empty connection: got the error %v, want EOF", err)
+		t.Errorf("empty connection: got error %v, want EOF", err)
 	}
 	_, err := readProxyHeader(iotest.ErrReader(io.ErrClosedPipe))
 	if !errors.Is(err, io.ErrClosedPipe) || errors.Is(err, errProxyHeader) {
-		t.Errorf("closed connection: got the error %v", err)
+		t.Errorf("closed connection: got error %v", err)
 	}
 }
 
