@@ -45,7 +45,7 @@ func TestProposalsSucceedAfterTheLeaderFails(t *testing.T) {
 // has caught up.
 func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	inWorld(t, 3, 7, func(w *world) {
@@ -71,7 +71,7 @@ func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 // that all members agree on.
 func TestProposalsHaveOneResultDuringLeaderChanges(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	inWorld(t, 3, 2, func(w *world) {

@@ -134,7 +134,7 @@ func (r *leaseChecker) isDown(id mail.MemberID) bool {
 // must never hold a lease, and every member must hold one once the faults end.
 func TestNoLeaseWhileDown(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 	for seed := range uint64(3) {
 		for _, span := range []time.Duration{6 * second, 30 * second} {

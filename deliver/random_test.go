@@ -24,7 +24,7 @@ import (
 // exceeded.
 func TestRandomFailures(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for seed := range uint64(20) {
@@ -179,7 +179,7 @@ func greet421(_ context.Context, a *Attempt) []RecipientResult {
 // within a minute, and we must not keep reconnecting to that party.
 func TestRandomProblemDoesNotHoldUpOtherMail(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for name, p := range map[string]problem{

@@ -225,7 +225,7 @@ func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 
 func TestFewMessagesForAServerThatAcceptsNone(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 	for name, deferAll := range map[string]bool{"no answers": false, "all recipients deferred": true} {
 		t.Run(name, func(t *testing.T) {

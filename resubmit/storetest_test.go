@@ -149,7 +149,7 @@ func (s *testSite) expect(want string) {
 
 func TestDeferralSeenByOneMemberCausesFailover(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for result, wait := range map[TestResult]time.Duration{TestRejected: 50 * time.Second, testHangs: 70 * time.Second} {
@@ -208,7 +208,7 @@ func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 
 func TestNoFailoverUnlessTestMessageIsRejected(t *testing.T) {
 	if testing.Short() {
-		t.Skip("repeats one thing for seconds")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	for _, result := range []TestResult{TestStored, TestInconclusive} {

@@ -188,7 +188,7 @@ func TestAuthThrottleLimitsWholeNetwork(t *testing.T) {
 
 func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	var g authThrottle

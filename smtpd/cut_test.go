@@ -12,7 +12,7 @@ import (
 // message may be accepted.
 func TestCutAnywhere(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 	const body = "a: b\r\n\r\n..x\r\n.y\r\n"
 	scripts := map[string]string{
@@ -153,7 +153,7 @@ func (c *cutter) Write(p []byte) (int, error) {
 // close_notify alert. That must not be mistaken for the end of a message.
 func TestCutInsideTLSRecords(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	const text = "MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n"

@@ -90,7 +90,7 @@ func (h *hostile) RemoteAddr() net.Addr             { return &net.TCPAddr{IP: h.
 // eventually be disconnected.
 func TestHostileSessions(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 	const sessions = 10_000
 	kinds := []hostile{

@@ -121,7 +121,7 @@ func nonRelayingListeners() map[string]Listener {
 // destination.
 func TestNeverAnOpenRelay(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 	for name, d := range nonRelayingListeners() {
 		for _, from := range []string{"", "a@b.example", "bob@corp.example", "victim@evil.example", "postmaster@[127.0.0.1]"} {

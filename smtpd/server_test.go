@@ -101,7 +101,7 @@ func TestRecipientLimit(t *testing.T) {
 // limit is exceeded.
 func TestMemoryOfRecipients(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	const sessions, recipients = 10, 1000

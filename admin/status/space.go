@@ -93,7 +93,7 @@ func describeClients(clients []tables.Stored) string {
 
 // adviseFullWitness suggests fixes for a witness with a full disk.
 //
-// A witness only stores mail while another member is down, but then keeps it
+// A witness only stores mail while another member can't, but then keeps it
 // for the full hold time. We don't suggest shortening the hold time, because
 // the other members would also delete delivered mail that a failover may need.
 func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {

@@ -174,7 +174,7 @@ func (c *stoppedConn) Close() error { return errors.Join(c.Conn.Close(), c.unrea
 // would be too short.
 func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	const size, commitTimeout = 32 << 20, 10 * time.Second

@@ -53,7 +53,7 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 // the wrong bytes.
 func TestHoldersAreAccurateWhileConnectionsDrop(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	var memory []*memoryDisk

@@ -358,7 +358,7 @@ func TestManyRemovedRecipientsAreNotReportedAsProblem(t *testing.T) {
 
 func TestNonexistentRecipientsAreNotShared(t *testing.T) {
 	if testing.Short() {
-		t.Skip("slow test, skipped in short mode")
+		t.Skip("skipping slow test in short mode")
 	}
 
 	run(t, func(t *testing.T, s *site, v *Verifier) {

@@ -12,7 +12,7 @@ import (
 // checkDirectories reports two problems that don't affect users yet:
 //
 //   - An account other than root can modify Dovecot's configuration, our state,
-//     or the hook script that runs as root at every login. That account could
+//     or the hook, which runs as root at every login. That account could
 //     become root, as could one that can read the pair's secret.
 //   - The disk that holds Dovecot's state_dir is full or read-only.
 func (w *Watchdog) checkDirectories(ctx context.Context, _ runInfo) (found []api.Finding) {
