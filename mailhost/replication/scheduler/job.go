@@ -103,8 +103,8 @@ func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current 
 		if willRetry := !current.waitsForJobs() && !isInterrupted; hasFailed && willRetry {
 			p.Logger.Warn("mailbox sync failed, will retry", "mailbox", a.user, "error", a.err)
 		}
-		// The final round retries a job that failed before it, or that it interrupted.
-		abortsSwitchover := hasFailed && current.isFinalPhase && a.state != replication.ReseedPending
+		// The final round retries an earlier round's job, unless it failed slowly.
+		abortsSwitchover := hasFailed && (current.isFinalPhase || a.failsSlowly) && a.state != replication.ReseedPending
 		p.ended <- jobEnd{priority: kind, err: a.err, abortsSwitchover: abortsSwitchover}
 	})
 }
