@@ -135,7 +135,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		fixes: []fix{
 			advise("If the queue doesn't shrink, look for a limit in Dovecot's log", "journalctl -n 50 -p warning -u dovecot").
 				withEffect("A restart or switchover would make every user log in again."),
-			advise("If this follows a failover, wait until it's over, then pace future ones on both servers", "mailraft host pace-logins 6m").
+			advise("To pace future failovers, wait for the queue to clear, then run on both servers", "mailraft host pace-logins 6m").
 				withEffect(`This disconnects mail clients once. To choose the period, see "Pace logins" in docs/install/sizing.md.`),
 		},
 	},

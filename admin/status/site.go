@@ -219,8 +219,8 @@ func (srv *server) isPostfixFailing() bool {
 // HAProxy, as far as we know. It only considers root causes, because the
 // HAProxy check also fails when the active Dovecot is broken.
 func (srv *server) proxyMayWork() bool {
-	isProxyFinding := func(f api.Finding) bool { return lookupFinding(f.Kind).part == proxyPart }
-	return !srv.isHostDown() && !slices.ContainsFunc(srv.causes, isProxyFinding)
+	isProxyFault := func(f api.Finding) bool { return f.Kind == api.FindingProxyDown || f.Kind == api.FindingProxyMisleads }
+	return !srv.isHostDown() && !slices.ContainsFunc(srv.causes, isProxyFault)
 }
 
 // answerForSites sets a.Readable and a.Failover, which only apply to sites. If
@@ -272,10 +272,8 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 		return answerUnknown("Users are " + on + ", which is not reporting.")
 	case active.Has(api.FindingLookupSlow):
 		return answerPartly("logins are slow", unknownStartTime, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
-	case active.Has(api.FindingLoginsQueued):
+	case active.Has(api.FindingLoginsQueued) && !s.isPacingLogins():
 		return answerPartly("logins are slow", unknownStartTime, "Logins are queueing "+on+" and may time out.")
-	case s.find(func(srv *server) bool { return srv.Has(api.FindingLoginsPaced) }) != nil:
-		return answerPartly("logins are paced", unknownStartTime, "Users are "+on+". Some are still waiting for HAProxy to let them in.")
 	case active.Has(api.FindingUserList):
 		return answerPartly("possibly not all", unknownStartTime,
 			"Dovecot "+on+" cannot list its users and may be serving only cached ones.")
@@ -285,10 +283,16 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	case active.Has(api.FindingCertificateExpired):
 		return answerPartly("with a warning", unknownStartTime,
 			"Users are "+on+", which has an invalid certificate. Mail clients may reject it.")
+	case s.isPacingLogins():
+		return answerPartly("logins are paced", unknownStartTime, "Users are "+on+". Some are still waiting for HAProxy to let them in.")
 	}
 
 	text := "Mail clients connect through " + through + "."
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, " + on, Text: text}
+}
+
+func (s *site) isPacingLogins() bool {
+	return s.find(func(srv *server) bool { return srv.Has(api.FindingLoginsPaced) }) != nil
 }
 
 // answerFailover answers the question of whether a site's users would still get

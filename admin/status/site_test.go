@@ -104,6 +104,11 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 			health: "critical", reason: "m2: Postfix is bypassing mailraft", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
+			name:   "logins are paced",
+			faults: []siteFault{reportFindings("a", api.FindingLoginsQueued), reportFindings("b", api.FindingLoginsPaced)},
+			health: "degraded", reason: "m2: HAProxy is letting mail clients back in", remedy: "mx2.test mailraft status",
+			readable: "Yes, but logins are paced", failover: "Yes, to m2",
+		}, {
 			name: "HAProxy is stopped", faults: []siteFault{reportFindings("b", api.FindingProxyDown)},
 			health: "degraded", reason: "m2: HAProxy is not responding", remedy: "mx2.test systemctl restart mailraft-haproxy",
 			readable: "Yes, but only through m1", failover: "No",
