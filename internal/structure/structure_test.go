@@ -52,7 +52,7 @@ var importTable = []struct {
 	{pkg: "deliver/callout", not: []string{goSMTP}, only: []string{"deliver", "internal/directory", "internal/mail"}, why: "interprets the replies of mailbox servers, and uses a transport to get them"},
 	{pkg: "resubmit", only: []string{"resubmit", "internal/await", "internal/mail"}, why: "needs only requests and a way to propose changes"},
 	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},
-	{pkg: "mailhost", not: []string{"github.com/urfave/cli"}, only: []string{"mailhost", "member/boundary", "member/config", "admin/api", "internal"}, why: "gets options instead of flags, and reaches a running member only as a client"},
+	{pkg: "mailhost", not: []string{"github.com/urfave/cli"}, only: []string{"mailhost", "member/boundary", "member/config", "member/datadir", "admin/api", "internal"}, why: "gets options instead of flags, and reaches a running member only as a client"},
 	{pkg: "mailhost/install", not: []string{Module + "/mailhost/daemon"}, why: "reaches the daemon only through systemd"},
 	{pkg: "mailhost/hostconfig", only: []string{"mailhost/sshlink", "mailhost/doveadm", "mailhost/dovecot", "mailhost/drift", "mailhost/postfix", "mailhost/queuemirror", "admin/api", "internal"}, why: "is shared by the installer and the daemon"},
 	{pkg: "mailhost/sshlink", only: []string{"internal"}, why: "carries streams without interpreting them"},
