@@ -20,7 +20,7 @@ func boundaryAwaitTurnCommand() *cli.Command {
 	return hide(newQuery("await-turn",
 		"wait until this member can restart without interrupting mail flow\n"+
 			"Members take turns, so you can run this on all of them at once. If the others cannot accept mail without this member, it takes its turn after ten minutes anyway. If there is no quorum, it does not wait for a turn.\n"+
-			"Exits with status 1 if another member fails during the wait or has failed in the last day. In that case, do not restart this member.\n"+
+			"It does not force a turn if another member fails during the wait, or failed in the last day and is still down. If the others still need this member after 20 minutes, it exits with status 1. In that case, do not restart this member.\n"+
 			example("mailraft boundary await-turn && systemctl restart mailraft"),
 		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
 }

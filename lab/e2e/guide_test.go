@@ -400,7 +400,8 @@ func TestGuideIsComplete(t *testing.T) {
 	}
 	source := string(install) + string(operate)
 	// Other tests use the commands in these sections.
-	reference := []string{"Reboot or update a mailbox server", "Import addresses", "Upgrade mailraft", "Back up and restore the cluster", "Salvage mail from an old data directory",
+	reference := []string{"Reboot or update a mailbox server", "Import addresses", "Restart all members", "Upgrade mailraft",
+		"Back up and restore the cluster", "Salvage mail from an old data directory",
 		"Use the command line from another host", "Rotate the certificate authority", "Replace a member whose state has diverged",
 		"A pair has lost two hosts", "Rejoin hosts that come back", "Two restored hosts reject the intact one"}
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
