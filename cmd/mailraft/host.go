@@ -56,7 +56,8 @@ func hostCommand() *cli.Command {
 				"including from local users. Your own rules are left in place. Run it again whenever a member's address changes.\n\n"+
 				example("mailraft host firewall --allow 192.0.2.50"),
 			installerAction(install.ConfigureFirewall),
-			listFlag("allow", "`ADDRESS` or network allowed to access the HTTP port for monitoring"), confirm, dryRun, verbose),
+			listFlag("allow", "`ADDRESS` or network allowed to access the HTTP port for monitoring; can be repeated; replaces the saved list"),
+			confirm, dryRun, verbose),
 		newCommand("connect",
 			"route deliveries and mail clients to the active Dovecot\n"+
 				"Configures Postfix to deliver to mailboxes through the cluster, and puts a dedicated HAProxy instance on the IMAP, "+
