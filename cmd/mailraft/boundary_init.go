@@ -20,7 +20,8 @@ func boundaryInitCommand() *cli.Command {
 			"A new cluster is refused if a member responds at an address in cluster.peers.\n"+setupDescription,
 		surviveHangup(sessionAction(noArguments, initBoundary)),
 		append(setupFlags(), flagWithDefault("name", defaultBoundaryName, "cluster `NAME`"),
-			boolFlag("with-witness", "create join tokens for one member and a witness instead of two members"),
+			boolFlag("with-witness", "create join tokens for one member and a witness instead of two members; "+
+				"without systemd, print the commands that create them"),
 			listFlag("set", "initial parameter setting, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
@@ -46,10 +47,16 @@ func initBoundary(base *session) error {
 			s.printKept()
 			return
 		}
-		tokenCommand := mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket)
-		w.printf("Created cluster %s (%s) with member %s (queue database ID %s).\nStart the member:\n\n  %s\n\n"+
-			"Then create a join token for the other members (add --witness for a witness):\n\n  %s\n",
-			s.String("name"), s.id.Boundary, s.id.Name, s.id.ID, s.startCommand(), tokenCommand)
+		w.printf("Created cluster %s (%s) with member %s (queue database ID %s).\nStart the member:\n\n  %s\n\n",
+			s.String("name"), s.id.Boundary, s.id.Name, s.id.ID, s.startCommand())
+		if s.Bool("with-witness") {
+			w.printf("Then create a join token for the other server, and one for the witness:\n\n  %s\n  %s\n",
+				mail.ShellCommand("mailraft boundary token --socket", s.cfg.Socket),
+				mail.ShellCommand("mailraft boundary token --witness --socket", s.cfg.Socket))
+			return
+		}
+		w.printf("Then create a join token for the other members (add --witness for a witness):\n\n  %s\n",
+			mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket))
 	})
 }
 
