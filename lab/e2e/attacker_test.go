@@ -167,7 +167,7 @@ func connect(addr string, key tls.Certificate, protocol string) (*tls.Conn, erro
 	}
 	if err != nil || welcome[0] != 0 {
 		c.Close()
-		return nil, fmt.Errorf("%s is refused: %v", protocol, err)
+		return nil, fmt.Errorf("%s was rejected: %v", protocol, err)
 	}
 	return c, nil
 }
@@ -188,11 +188,11 @@ func greet(c *tls.Conn, greeting, verdict []byte) error {
 // member that believes this stops handling mail.
 func (b *boundary) claimRecovery(key tls.Certificate) {
 	greeting := []byte("\xa3\x03\x09\x0a\xf5\x0f\x81\x6b127.0.0.1:1") // generation 9, has a quorum, and another voter
-	verdict := []byte("\xa1\x01\x62no")                               // denies the member
+	verdict := []byte("\xa1\x01\x62no")                               // rejects the member
 	for _, m := range b.Members {
 		if c, err := connect(b.clusterAddr(m), key, port.Raft); err == nil {
 			if greet(c, greeting, verdict) == nil {
-				_, _ = io.Copy(io.Discard, c) // the member closes the connection when it has judged the claim
+				_, _ = io.Copy(io.Discard, c) // the member closes the connection once it has evaluated the claim
 			}
 			c.Close()
 		}
@@ -214,7 +214,7 @@ func getsResponse(c *tls.Conn, protocol, route string) bool {
 		reply, err := http.ReadResponse(bufio.NewReader(c), nil)
 		return err == nil && reply.StatusCode != http.StatusForbidden
 	}
-	return true // the welcome was the answer
+	return true // the greeting already counts as a response
 }
 
 // probeProtocols returns the protocols that m allows key to use. The API is
@@ -263,10 +263,10 @@ var pathVariable = regexp.MustCompile(`\{\w+\}`)
 // the response steps proves that the attacker's tools work.
 func (b *boundary) awaitAccess(key tls.Certificate, want ...string) {
 	b.t.Helper()
-	b.eventually(fmt.Sprint("the thief can use ", want), func() error {
+	b.eventually(fmt.Sprint("the attacker can use ", want), func() error {
 		open := b.probeProtocols(b.Members[0], key)
 		if slices.ContainsFunc(want, func(door string) bool { return !slices.Contains(open, door) }) {
-			return fmt.Errorf("open are %v", open)
+			return fmt.Errorf("accessible protocols: %v", open)
 		}
 		return nil
 	})
@@ -282,7 +282,7 @@ func (b *boundary) checkLockedOut(keys map[string]tls.Certificate) {
 		for owner, key := range keys {
 			b.eventually(m.Name+" refuses "+owner, func() error {
 				if open := b.probeProtocols(m, key); len(open) > 0 {
-					return fmt.Errorf("open are %v", open)
+					return fmt.Errorf("accessible protocols: %v", open)
 				}
 				return nil
 			})
@@ -299,7 +299,7 @@ func (b *boundary) holdConnection(key tls.Certificate, protocol string) *tls.Con
 	}
 	b.t.Cleanup(func() { c.Close() })
 	if !getsResponse(c, protocol, "GET /v1/members") {
-		b.t.Fatalf("%s does not answer", protocol)
+		b.t.Fatalf("no response from %s", protocol)
 	}
 	return c
 }
@@ -311,6 +311,6 @@ func (b *boundary) checkClosed(c *tls.Conn) {
 		b.t.Fatal(err)
 	}
 	if _, err := io.Copy(io.Discard, c); errors.Is(err, os.ErrDeadlineExceeded) {
-		b.t.Error("the thief's connection stays open")
+		b.t.Error("the attacker's connection is still open")
 	}
 }

@@ -26,16 +26,16 @@ func TestConnectedBoundaries(t *testing.T) {
 	for _, r := range []*region{west, east} {
 		text := "Subject: through " + r.Domain + "\r\n\r\nhello\r\n"
 		if err := smtp.SendMail(r.Members[0].SMTP, nil, "you@example.net", recipients, []byte(text)); err != nil {
-			t.Fatalf("%s refuses the message: %v", r.Domain, err)
+			t.Fatalf("%s rejected the message: %v", r.Domain, err)
 		}
 	}
-	for _, r := range []*region{west, east, west} { // mail from the east can arrive after the first look
+	for _, r := range []*region{west, east, west} { // mail from the east region can arrive after the first check
 		r.awaitEmptyQueue()
 	}
 	west.checkMailboxes(map[string]int{"wanda": 2, "info": 2, "emil": 0, "sales": 0})
 	east.checkMailboxes(map[string]int{"wanda": 0, "info": 0, "emil": 2, "sales": 2})
 	if err := smtp.SendMail(west.Members[0].SMTP, nil, "you@example.net", []string{"nobody@example.org"}, nil); !isReply(err, 550) {
-		t.Errorf("an unknown recipient in the shared domain gets %v, want 550", err)
+		t.Errorf("unknown recipient in the shared domain: got %v, want 550", err)
 	}
 }
 

@@ -161,7 +161,7 @@ func (b *boundary) eventually(what string, f func() error) {
 		if err == nil {
 			return
 		}
-		if last == nil || b.ctx.Err() == nil { // an error after the end says nothing about the reason
+		if last == nil || b.ctx.Err() == nil { // an error after the timeout would hide the real cause
 			last = err
 		}
 		select {
@@ -234,7 +234,7 @@ func (b *boundary) auditIn(l *ledger.Ledger, dir string) ledger.Audit {
 		b.t.Errorf("%d messages arrived with changed content, such as %s", len(a.Corrupted), a.Corrupted[0])
 	}
 	if r := l.Rejections(); len(r) > 0 {
-		b.t.Errorf("%d permanent replies, such as %q", len(r), r[0])
+		b.t.Errorf("got %d permanent errors, such as %q", len(r), r[0])
 	}
 	b.t.Logf("accepted %d, delivered %d, duplicates %d (of messages sent again %d), delivered without acknowledgement %d",
 		a.Accepted, a.Delivered, a.Duplicates, a.Explained, a.Unacknowledged)
@@ -256,7 +256,7 @@ func (b *boundary) checkSameState() {
 			return err
 		}
 		if len(h.Items) != len(b.Members) {
-			return fmt.Errorf("%d members answered", len(h.Items))
+			return fmt.Errorf("%d members responded", len(h.Items))
 		}
 		for _, i := range h.Items {
 			if i.Hash == "" || i.Hash != h.Items[0].Hash {
@@ -270,7 +270,7 @@ func (b *boundary) checkSameState() {
 func (b *boundary) leader() *loopback.Member {
 	b.t.Helper()
 	var m *loopback.Member
-	b.eventually("a member leads", func() (err error) {
+	b.eventually("a member is the leader", func() (err error) {
 		m, err = b.Leader(b.ctx)
 		return err
 	})

@@ -59,7 +59,7 @@ func TestCARotate(t *testing.T) {
 
 	away := b.Members[2]
 	b.kill(away)
-	b.eventually("the boundary reports m3 as down", func() error {
+	b.eventually("the cluster reports m3 as down", func() error {
 		for _, m := range b.members() {
 			if m.Name == away.Name && m.State == api.MemberDown {
 				return nil
@@ -69,7 +69,7 @@ func TestCARotate(t *testing.T) {
 	})
 	b.cli("boundary", "ca", "rotate")
 	if out, err := b.CLI(b.ctx, "boundary", "ca", "finish"); err == nil || !strings.Contains(err.Error(), "is not ready") {
-		t.Errorf("finished without m3: %v %s", err, out)
+		t.Errorf("the rotation finished without m3: %v %s", err, out)
 	}
 	b.eventually("all members except m3 trust the new CA", func() error {
 		i := b.caInfo()

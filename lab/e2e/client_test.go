@@ -103,12 +103,12 @@ func TestLargeMessage(t *testing.T) {
 	before := b.memorySizes()
 	const size = 150 << 20
 	large := b.newSender(1, 1, 0)
-	large.Size = func(int) int { return size * 76 / 78 } // the sender adds line ends
+	large.Size = func(int) int { return size * 76 / 78 } // the sender adds line endings
 	large.Timeout = 2 * time.Minute
 	peak := b.peakMemory(func() { large.Run(b.ctx); b.audit(large.Ledger) })
 	for i, m := range b.Members {
 		grown := peak[i] - before[i]
-		t.Logf("%s: resident %d MB after 1,000 messages, %d MB at most meanwhile", m.Name, before[i]>>20, peak[i]>>20)
+		t.Logf("%s: RSS is %d MB after 1,000 messages, with a peak of %d MB", m.Name, before[i]>>20, peak[i]>>20)
 		if grown > 48<<20 {
 			t.Errorf("%s grew by %d MB", m.Name, grown>>20)
 		}
@@ -162,7 +162,7 @@ func TestBounce(t *testing.T) {
 	text := b.awaitMessage("sender")
 	for _, want := range []string{"multipart/report", "Final-Recipient: rfc822; gone@nowhere.test", "Action: failed", "Status: 5.1.1", "Return-Path: <>"} {
 		if !strings.Contains(text, want) {
-			t.Errorf("bounce lacks %q:\n%s", want, text)
+			t.Errorf("bounce is missing %q:\n%s", want, text)
 		}
 	}
 }

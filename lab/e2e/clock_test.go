@@ -160,7 +160,7 @@ func TestWrongClocks(t *testing.T) {
 		{[3]time.Duration{0, threeDays, 0}, "degraded", "clock differs by 3d"},
 		{[3]time.Duration{0, threeDays, -threeDays}, "critical", "clock is out of sync with a majority"},
 		{[3]time.Duration{}, "degraded", "queues are suspended"},                                // without this step, the next one would start with two equal clocks
-		{[3]time.Duration{threeDays, 0, 0}, "critical", "clock is out of sync with a majority"}, // the clock of the leader jumps
+		{[3]time.Duration{threeDays, 0, 0}, "critical", "clock is out of sync with a majority"}, // the leader's clock jumps
 		{[3]time.Duration{}, "degraded", "queues are suspended"},
 		{[3]time.Duration{threeDays, threeDays, threeDays}, "degraded", "the clocks have jumped ahead"},
 		{[3]time.Duration{}, "degraded", "queues are suspended"},
@@ -178,7 +178,7 @@ func TestWrongClocks(t *testing.T) {
 	c.eventually("the jump is forgotten", func() error {
 		st, err := c.Status(c.ctx, lead)
 		if err == nil && st.Boundary.FollowJumpAt != 0 {
-			err = fmt.Errorf("the time follows it at %s", st.Boundary.FollowJumpAt)
+			err = fmt.Errorf("the cluster is still due to follow the jump at %s", st.Boundary.FollowJumpAt)
 		}
 		return err
 	})
@@ -199,7 +199,7 @@ func TestWrongClocks(t *testing.T) {
 	c.cli("queue", "suspend", "db/DB1", "--reason", "test with wrong clocks")
 	waiting.Run(c.ctx)
 	c.cli("boundary", "confirm-time")
-	c.eventually("the boundary follows the clocks", func() error {
+	c.eventually("the cluster follows the clocks", func() error {
 		if off := c.timeAhead(); off < threeDays-time.Minute {
 			return fmt.Errorf("%s ahead", off)
 		}
@@ -220,7 +220,7 @@ func TestWrongClocks(t *testing.T) {
 		t.Errorf("%d of 100 deliveries are held after the step", n)
 	}
 
-	// The clocks are corrected. The time of the boundary must not go back.
+	// Correct the clocks. Cluster time must not go backward.
 	c.setAllClocks(0)
 	c.awaitHealth("degraded", "ahead because the clocks were set back")
 	last := c.newSender(10, 6, 0)
@@ -228,7 +228,7 @@ func TestWrongClocks(t *testing.T) {
 	c.audit(last.Ledger)
 	// The step may also have caused delay warnings, which fail for lack of a route.
 	if n := c.countItems("message", "list", "--state", "failed,expired", "--sender", "sender@example.org"); n != 0 {
-		t.Errorf("%d messages were given up", n)
+		t.Errorf("%d messages failed or expired", n)
 	}
 	c.checkSameState()
 }

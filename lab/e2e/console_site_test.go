@@ -47,7 +47,7 @@ func (s *reportingSite) report(copy string, m *loopback.Member, usual api.Server
 			s.mu.Unlock()
 			_ = client.Post(ctx, "/v1/databases/DB2/server", nil, &order, &api.Change{})
 
-			if copy == "a" { // while the first server is up, its mailboxes are copied
+			if copy == "a" { // while the first server is up, its mailboxes are replicated
 				copied := map[string]string{"copy": "b", "data_through": time.Now().Add(-4 * time.Second).Format(time.RFC3339)}
 				_ = client.Post(ctx, "/v1/databases/DB2/report", nil, copied, &api.Change{})
 			}
@@ -71,7 +71,7 @@ func TestConsoleShowsSite(t *testing.T) {
 	v.open("", 1440)
 	v.awaitText("#answers", "Is mail accepted?")
 	if err := v.check(`!document.querySelector("#servers").checkVisibility() && !document.querySelector("#q-readable")`); err != nil {
-		t.Errorf("a boundary without reports is shown as a site: %v", err)
+		t.Errorf("a cluster without reports is shown as a site: %v", err)
 	}
 
 	site := &reportingSite{boundary: b, findings: map[string][]api.Finding{}}
@@ -105,7 +105,7 @@ func TestConsoleShowsSite(t *testing.T) {
 	v.awaitText(secondCard, "serving users")
 	v.awaitText(firstCard, "down")
 	v.checkOverviewWidths()
-	if err := v.Resize(1440, 990); err != nil { // the remedies need room above the servers
+	if err := v.Resize(1440, 990); err != nil { // the suggested fixes need room above the servers
 		t.Fatal(err)
 	}
 	v.takePicture("site-failover")

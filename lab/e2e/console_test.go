@@ -56,7 +56,7 @@ func (b *boundary) visitConsole() *visitor {
 	lines.Scan()
 	key, ok := strings.CutPrefix(lines.Text(), "Console: ")
 	if !ok {
-		b.t.Fatalf("the console prints %q", lines.Text())
+		b.t.Fatalf("the console printed %q", lines.Text())
 	}
 	v := &visitor{boundary: b}
 	if v.Browser, err = browser.Start(b.ctx); err != nil {
@@ -139,7 +139,7 @@ func (v *visitor) checkWidth(path string, width int64) {
 	if err := v.Resize(width, 900); err != nil {
 		v.t.Fatal(err)
 	}
-	v.eventually("the width is known", func() error { // not while the page or its style sheet loads
+	v.eventually("the width is known", func() error { // fails while the page or its style sheet is loading
 		if err := v.check(fmt.Sprintf(`innerWidth === %d && document.readyState === "complete"`, width)); err != nil {
 			return err
 		}
@@ -178,7 +178,7 @@ func (v *visitor) takePicture(name string) {
 func (v *visitor) checkProblems() {
 	v.t.Helper()
 	for _, p := range v.Problems() {
-		v.t.Errorf("the console of the browser has an error: %s", p)
+		v.t.Errorf("error in the browser console: %s", p)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestConsole(t *testing.T) {
 	b.awaitHealthyCopy("DB2", "b")
 	defer b.sendInBackground(b.newSender(0, 3, 50*time.Millisecond))()
 
-	v.awaitText("#flow", "DB2") // the page was open all the time
+	v.awaitText("#flow", "DB2") // the page has been open the whole time
 	v.checkPages()
 	v.awaitText("#flow", "DB1")
 	v.takePicture("overview")
@@ -328,7 +328,7 @@ func (v *visitor) findResubmittedMail() {
 	awaitRows("delivered")
 	v.cli("resubmit", "add", "--recipient", "berta@sales.test", "--start", "yesterday")
 	awaitRows("delivered, resubmitted: delivered")
-	v.eventually("the member of the console has applied it", func() error {
+	v.eventually("the console's member has applied it", func() error {
 		v.open("messages?q="+url.QueryEscape(words), 390)
 		return v.check(`document.querySelector("main tbody")?.textContent.includes("Delivered, resubmitted")`)
 	})
@@ -344,7 +344,7 @@ func (v *visitor) showLongWords() {
 	v.eventually("a message is accepted", func() error {
 		return smtp.SendMail(v.Members[0].SMTP, nil, from, []string{to}, []byte("Subject: "+word+word+"\r\n\r\nHello\r\n"))
 	})
-	v.eventually("the member of the console has applied it", func() error { // results of a search are not live
+	v.eventually("the console's member has applied it", func() error { // search results don't update live
 		v.open("messages?q="+from, 800)
 		return v.check(fmt.Sprintf(`document.querySelector("main tbody")?.textContent.includes(%q)`, word))
 	})
@@ -357,7 +357,7 @@ func (v *visitor) showLongWords() {
 // evaluate runs JavaScript in the page, and returns the resulting text.
 func (v *visitor) evaluate(script string) (text string) {
 	v.t.Helper()
-	v.eventually("the page runs a script", func() (err error) { // not while it loads again
+	v.eventually("the page runs a script", func() (err error) { // fails while the page reloads
 		text, err = browser.Read(v.Browser, chromedp.Evaluate[string](script))
 		return err
 	})
@@ -401,7 +401,7 @@ func (v *visitor) receiveLatePreview() {
 	v.evaluate(`release(); ""`)
 	v.do(chromedp.Sleep(200 * time.Millisecond)) // for a page that shows it by mistake
 	if text, err := v.Text("dialog code"); err != nil || !strings.Contains(text, "1d") {
-		v.t.Errorf("the dialog shows the preview of an earlier value: %s %v", text, err)
+		v.t.Errorf("the dialog shows a stale preview: %s %v", text, err)
 	}
 	v.evaluate(fmt.Sprintf(chooseOption, ""))
 	v.awaitElement("dialog [data-go]:enabled")

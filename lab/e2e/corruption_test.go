@@ -46,10 +46,10 @@ func TestDamagedDisk(t *testing.T) {
 	s := b.newSender(0, 4, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	m := b.Members[2]
-	time.Sleep(4 * time.Second) // of load
+	time.Sleep(4 * time.Second) // run under load
 	m.Stop()
 	if text, ok := b.verify(m); !ok {
-		t.Fatalf("verify of an undamaged directory:\n%s", text)
+		t.Fatalf("disk check of an intact directory:\n%s", text)
 	}
 	segments, err := filepath.Glob(filepath.Join(m.Dir, "content", "*.seg"))
 	if err != nil || len(segments) == 0 {
@@ -64,7 +64,7 @@ func TestDamagedDisk(t *testing.T) {
 	}
 	b.startMember(m)
 	b.awaitReady()
-	time.Sleep(3 * time.Second) // of load
+	time.Sleep(3 * time.Second) // run under load
 	stop()
 	b.audit(s.Ledger)
 	b.checkSameState()

@@ -166,7 +166,7 @@ func (c *cyrus) installRule(user, script string) {
 	login := base64.StdEncoding.EncodeToString([]byte("\x00" + user + "\x00" + cyrusPassword))
 	upload := fmt.Sprintf("PUTSCRIPT \"rule\" {%d+}\r\n%s", len(script), script)
 	for _, command := range []string{`AUTHENTICATE "PLAIN" "` + login + `"`, upload, `SETACTIVE "rule"`, "LOGOUT"} {
-		for line := ""; !strings.HasPrefix(line, "OK"); { // the greeting, or the answer to the previous command
+		for line := ""; !strings.HasPrefix(line, "OK"); { // the greeting, or the response to the previous command
 			if line, err = session.ReadLine(); err != nil || strings.HasPrefix(line, "NO") {
 				t.Fatalf("cannot install the rule of %s: %s %v", user, line, err)
 			}

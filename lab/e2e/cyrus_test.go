@@ -39,7 +39,7 @@ func TestCyrus(t *testing.T) {
 
 	s.first.run("systemctl start cyrus-imapd")
 	if out, err := s.first.try(job); err == nil || !strings.Contains(out, "not replicated") {
-		t.Errorf("the old server has replicated its state: %v: %s", err, out)
+		t.Errorf("the old server replicated its state: %v: %s", err, out)
 	}
 	s.play(s.Section("Rebuild the failed server as a replica")[0])
 	s.failOver(s.second, s.first, "a", strings.Replace(job, "a b mbx2", "b a mbx1", 1))
@@ -149,7 +149,7 @@ func (s *cyrusSite) createUsers() {
 func (s *cyrusSite) failOver(from, to *cyrus, copy, job string) {
 	s.sendMail(cyrusRound)
 	s.simulateUsers(from)
-	time.Sleep(2 * cyrusSlack) // this round is too old to be sent again
+	time.Sleep(2 * cyrusSlack) // this round is too old to be resubmitted
 	from.run(job)
 	replicated := s.sent
 
@@ -258,10 +258,10 @@ func (s *cyrusSite) checkMailboxes(c *cyrus, replicated int) {
 			returnedRecent = append(returnedRecent, n)
 		}
 	}
-	s.b.t.Logf("%s: of %d messages, %d are missing and %d are there twice; of %d deleted ones, %d recent and %d older ones came back",
+	s.b.t.Logf("%s: of %d messages, %d are missing and %d are duplicated; of %d deleted ones, %d recent and %d older ones reappeared",
 		c.name, s.sent, len(missing), len(twice), len(s.deleted), len(returnedRecent), len(returnedOld))
 	if len(missing)+len(twice)+len(returnedOld) > 0 {
-		s.b.t.Errorf("missing: %v, twice: %v, older messages that came back: %v", missing, twice, returnedOld)
+		s.b.t.Errorf("missing: %v, duplicated: %v, older messages that reappeared: %v", missing, twice, returnedOld)
 	}
 }
 
@@ -279,7 +279,7 @@ func (s *cyrusSite) checkRules() {
 		wasInFlight := n%(2*cyrusRound+2*cyrusUsers) >= 2*cyrusRound
 		switch user := n % cyrusUsers; {
 		case user < vacationUsers && caused[n] == 0:
-			s.b.t.Errorf("message %d has caused no vacation reply", n)
+			s.b.t.Errorf("no vacation reply for message %d", n)
 		case user < vacationUsers && wasInFlight:
 			inFlight += caused[n] - 1
 		case user < vacationUsers:
@@ -288,9 +288,9 @@ func (s *cyrusSite) checkRules() {
 			redirects += caused[n] - 1
 		}
 	}
-	s.b.t.Logf("sent again so far: %d vacation replies, %d for messages in flight, and %d redirects", replies, inFlight, redirects)
+	s.b.t.Logf("repeated so far: %d vacation replies, %d for messages in flight, and %d redirects", replies, inFlight, redirects)
 	if replies > 0 {
-		s.b.t.Errorf("%d vacation replies were sent again", replies)
+		s.b.t.Errorf("%d vacation replies were repeated", replies)
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 func TestKilledMemberOfDev(t *testing.T) {
 	t.Parallel()
 	dev := exec.Command(exe, "dev", "--dir", t.TempDir(), "--smtp-port", "0", "-o", "json")
-	out, _ := dev.StdoutPipe() // it fails only after Start
+	out, _ := dev.StdoutPipe() // only fails if called after Start
 	notices, _ := dev.StderrPipe()
 	startWithCleanup(t, dev)
 	var d loopback.Description
@@ -31,9 +31,9 @@ func TestKilledMemberOfDev(t *testing.T) {
 	awaitStatus := func(want string) {
 		t.Helper()
 		retry(t, func() error {
-			text, _ := exec.Command(exe, "status", "--socket", d.Members[0].Socket).CombinedOutput() // the text has the verdict
+			text, _ := exec.Command(exe, "status", "--socket", d.Members[0].Socket).CombinedOutput() // the output has the result
 			if !strings.Contains(string(text), want) || strings.Contains(string(text), "no fast failover") {
-				return fmt.Errorf("want %q and no remark about a failover:\n%s", want, text)
+				return fmt.Errorf("want %q and no mention of a failover:\n%s", want, text)
 			}
 			return nil
 		})
@@ -62,7 +62,7 @@ func startWithCleanup(t *testing.T, cmd *exec.Cmd) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have ended
+		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have exited already
 		_ = cmd.Wait()
 	})
 }

@@ -35,7 +35,7 @@ func TestDialTone(t *testing.T) {
 	blocks := page.Read(t, "operations/failover").Replace("DB1", "DB2", "mbx3.example.org:24", s.mbx3.lmtp, "/srv/mbx3", s.mbx3.dir+"/mail").
 		Section("Both mailbox servers are down")
 	if len(blocks) != 4 {
-		t.Fatalf("the section has %d blocks of commands", len(blocks))
+		t.Fatalf("the section has %d code blocks", len(blocks))
 	}
 	s.send("replicated")
 	s.awaitMail(s.mbx1)
@@ -82,7 +82,7 @@ func startDialTone(t *testing.T) *dialTone {
 		*d = startShippedDovecot(b.ctx, t, dovecotSite{relay: b.Members[0].SMTP})
 		(*d).addUsers(dialToneUsers)
 	}
-	// The slack is so short that it cannot make up for a wrong report.
+	// The slack is too short to compensate for an incorrect report.
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.mbx1.lmtp, "--copy", "b=lmtp://"+s.mbx2.lmtp, "--replication-slack", "1ms")
 	b.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
 	token := b.cli("boundary", "token", "--role", "mailbox", "-o", "id")
@@ -167,7 +167,7 @@ func listMail(d *shippedDovecot) map[string]int {
 	counts := map[string]int{}
 	out := d.run("doveadm", "-c", d.config(), "-f", "tab", "fetch", "-A", "mailbox hdr.subject", "not", "keyword", "$MailraftDuplicate")
 	for line := range strings.Lines(out) {
-		if strings.Contains(line, "@") { // not the header of the table
+		if strings.Contains(line, "@") { // skip the table header
 			counts[strings.Join(strings.Fields(line), " ")]++
 		}
 	}

@@ -36,7 +36,7 @@ func TestFullDisks(t *testing.T) {
 					return nil
 				}
 			}
-			return errors.New("it accepts mail")
+			return errors.New("the member still accepts mail")
 		})
 	}
 	for _, m := range b.Members {
@@ -47,7 +47,8 @@ func TestFullDisks(t *testing.T) {
 			}
 			return nil
 		})
-		// The last member may have a little room left, but finds none for the second copy.
+		// The last member may have a little space left, but nowhere to store the second
+		// copy.
 		b.awaitAdvice(m, "No member is accepting mail.", "df -h --output=target,size,avail,iavail")
 	}
 
@@ -56,7 +57,7 @@ func TestFullDisks(t *testing.T) {
 	for _, m := range b.Members {
 		b.eventually(m.Name+" accepts mail again", func() error { return send(m) })
 	}
-	t.Logf("all members accept mail again after %s", time.Since(begin).Round(time.Second))
+	t.Logf("all members accepted mail again after %s", time.Since(begin).Round(time.Second))
 }
 
 // startOnSmallDisks starts a cluster in which each member has its own small
@@ -91,12 +92,12 @@ func TestUntrustedClientFillsDisks(t *testing.T) {
 		return sendFromAddress(fmt.Sprintf("127.0.9.%d", 1+sent%200), m.SMTP, fmt.Sprintf("forged%d@example.org", sent), content)
 	}
 	awaitDeferral := func(m *loopback.Member, content []byte) {
-		b.eventually(m.Name+" defers the stranger", func() (err error) {
+		b.eventually(m.Name+" defers the untrusted client", func() (err error) {
 			for i := 0; i < 40 && err == nil; i++ {
 				err = flood(m, content)
 			}
 			if err == nil || !strings.Contains(err.Error(), "you have used up your share") {
-				return fmt.Errorf("the stranger has got %v", err)
+				return fmt.Errorf("the untrusted client got %v", err)
 			}
 			return nil
 		})
@@ -112,11 +113,11 @@ func TestUntrustedClientFillsDisks(t *testing.T) {
 	b.awaitReady()
 	awaitDeferral(restarted, large)
 	for _, m := range b.Members {
-		b.eventually(m.Name+" accepts another stranger", func() error { return sendFromAddress("127.0.8.1", m.SMTP, "a@example.org", small) })
+		b.eventually(m.Name+" accepts another untrusted client", func() error { return sendFromAddress("127.0.8.1", m.SMTP, "a@example.org", small) })
 	}
 
 	const remedy = "safetynet purge --client 127.0.9.0/24"
-	b.eventually("the status names the stranger", func() error {
+	b.eventually("the status names the untrusted client", func() error {
 		_ = flood(b.Members[0], large[:900_000]) // the last large message may have left room for smaller ones
 		if out, _ := b.CLIOn(b.ctx, b.Members[0], "status"); !strings.Contains(out, "mailraft "+remedy) {
 			return errors.New(out)
@@ -140,10 +141,10 @@ func TestUntrustedClientFillsDisks(t *testing.T) {
 			return nil
 		})
 	}
-	t.Logf("the space has returned after %s", time.Since(begin).Round(time.Second))
+	t.Logf("disk space was freed after %s", time.Since(begin).Round(time.Second))
 	b.eventually("the network may send again", func() error { return flood(b.Members[0], small) })
 	if out := b.cli("resubmit", "add", "--database", "DB1", "--dry-run"); !strings.Contains(out, "administrator purged some mail") {
-		t.Errorf("a request reports no gap:\n%s", out)
+		t.Errorf("the resubmit request reports no gap:\n%s", out)
 	}
 }
 

@@ -156,7 +156,7 @@ func (d syncPeer) expectSettings(subscribed []string, scripts ...string) {
 		d.t.Errorf("the scripts are %q, want %q", got, scripts)
 	}
 	if got := d.doveadm("", "sieve", "get", "-u", "ann", "rules"); got != "sieve script:\n"+longScript {
-		d.t.Errorf("the script has changed, and has %d bytes", len(got))
+		d.t.Errorf("the script changed, and is now %d bytes", len(got))
 	}
 }
 

@@ -111,7 +111,8 @@ func (u *routineUser) work(count int) error {
 		}
 		count--
 
-		// Most actions fall into a round. A longer pause lets a round find a quiet mailbox.
+		// Most actions overlap with a round. A longer pause lets a round see an idle
+		// mailbox.
 		pause := time.Duration(u.random.IntN(300)) * time.Millisecond
 		if u.random.IntN(20) == 0 {
 			pause *= 10
@@ -276,7 +277,7 @@ func (u *routineUser) doWith(l filedMessage, what string, action func(uids []ima
 func (u *routineUser) logOut() {
 	if u.session != nil {
 		u.recordEvent("LOGOUT")
-		_ = u.session.Logout().Wait() // all other commands have their replies
+		_ = u.session.Logout().Wait() // all other commands have been answered
 		u.session.Close()
 		u.session = nil
 	}
@@ -296,7 +297,7 @@ func runDialogue(addr string, commands ...string) error {
 			line, err = c.ReadLine()
 		}
 		if err != nil || strings.IndexAny(line, "+23") != 0 {
-			return errors.Join(fmt.Errorf("%s has answered %q", addr, line), err)
+			return errors.Join(fmt.Errorf("%s replied %q", addr, line), err)
 		}
 		if i == len(commands) {
 			return nil
@@ -537,7 +538,7 @@ func (u *routineUser) runMaintenance() error {
 	case 0:
 		return u.run("purge")
 	case 1:
-		u.logOut() // Dovecot ends a session whose index it has rebuilt
+		u.logOut() // Dovecot closes a session after rebuilding its index
 		defer u.awaitRebuilds()
 		return u.run("force-resync", pickOne(u.random, u.folders))
 	case 2:

@@ -33,7 +33,7 @@ func TestDovecotSetupRefusesAPairThatCannotListItsUsers(t *testing.T) {
 			writeText(t, d.dir+"/users", "ann::65534:65534::/nonexistent::\n", 0o644)
 
 			if out, err := d.setUp(); err == nil || !strings.Contains(out, "using a single file for all users") {
-				t.Errorf("want a refusal with the missing setting, got %v:\n%s", err, out)
+				t.Errorf("want an error that mentions the missing setting, got %v:\n%s", err, out)
 			}
 		})
 	}
@@ -67,7 +67,7 @@ func TestDovecotSetupRefusesAPairWithIncompatibleSettings(t *testing.T) {
 			writeText(t, d.dir+"/users", "ann::65534:65534::/nonexistent::"+c.fields+"\n", 0o644)
 
 			if out, err := d.setUp(); err == nil || !strings.Contains(out, want) {
-				t.Errorf("want a refusal with %q, got %v:\n%s", want, err, out)
+				t.Errorf("want an error with %q, got %v:\n%s", want, err, out)
 			}
 		})
 	}
@@ -79,7 +79,7 @@ func TestDovecotSetupRefusesAPairWhoseMailboxesShareAHome(t *testing.T) {
 
 	for name, c := range map[string]struct {
 		settings  string
-		domains   int // each has one home, and two users
+		domains   int // each has two users who share a home
 		isRefused bool
 	}{
 		"a home for each domain":    {settings: byUser, domains: 20, isRefused: true},
@@ -97,7 +97,7 @@ func TestDovecotSetupRefusesAPairWhoseMailboxesShareAHome(t *testing.T) {
 
 			out, err := d.setUp()
 			if (err != nil) != c.isRefused || strings.Contains(out, "but share the home") != c.isRefused {
-				t.Errorf("want a refusal: %v; got %v:\n%s", c.isRefused, err, out)
+				t.Errorf("want an error: %v; got %v:\n%s", c.isRefused, err, out)
 			}
 		})
 	}
@@ -120,16 +120,16 @@ func TestDovecotCopyIsEmptyUntilTheListedUsersAreSynced(t *testing.T) {
 	}
 
 	if !isUnseededAfterRound("exit 75") {
-		t.Error("the copy counts as seeded without a list")
+		t.Error("the copy was reported as seeded without a user list")
 	}
 	if !isUnseededAfterRound("echo disabled; exit") {
-		t.Error("the copy counts as seeded, although Dovecot knows none of the listed users")
+		t.Error("the copy was reported as seeded, but Dovecot knows none of the listed users")
 	}
 	if isUnseededAfterRound("printf '%s\\n' ann disabled retired; exit") {
-		t.Error("the copy counts as empty, although only users are missing whom Dovecot denies")
+		t.Error("the copy was reported as empty, but the only missing users are those that Dovecot denies")
 	}
 	if isUnseededAfterRound("exit 75") {
-		t.Error("the seeded copy counts as empty because the list has failed")
+		t.Error("the seeded copy was reported as empty after listing users failed")
 	}
 }
 
@@ -186,8 +186,9 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	}
 	a.imap("CREATE Old", "SELECT INBOX", "MOVE 1 Old")
 
-	// The first run of a replicator can come before its peer listens, or meet the peer's own run, and leave work undone for a long
-	// time. A running site has that behind it, so repeat the replicator's command here.
+	// A replicator's first run can start before its peer is listening, or collide
+	// with the peer's own run, which leaves work undone for a long time. An
+	// established site is past that stage, so rerun the replicator's command here.
 	a.await("the replicator has copied the mail", func() error {
 		if err := a.command("doveadm", "-c", a.config(), "sync", "-u", "ann", "-f", "-d", "-l", "30").Run(); err != nil {
 			return err
@@ -200,7 +201,7 @@ func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	before := b.listFiles()
 
 	if out, err := a.setUp(); err == nil || !strings.Contains(out, "mail_replica, replication in mail_plugins, service replicator") {
-		t.Fatalf("want a refusal that names the settings, got %v:\n%s", err, out)
+		t.Fatalf("want an error that mentions the settings, got %v:\n%s", err, out)
 	}
 
 	setReplicator(a, "")

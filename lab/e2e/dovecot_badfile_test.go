@@ -85,7 +85,7 @@ func TestDovecotSyncReportsABadFileAndHowToFixIt(t *testing.T) {
 				}
 			}
 			if after := a.describeFolders(); after != before {
-				t.Errorf("the attempts have changed the active folders from\n%sto\n%s", before, after)
+				t.Errorf("the attempts changed the active folders from\n%sto\n%s", before, after)
 			}
 
 			runInMaildir(c.remedy)

@@ -105,7 +105,7 @@ func (s *mailSite) checkWithClients(when string, d *shippedDovecot) {
 		u.programs.fetch(d, folders...)
 		f := findings{}
 		if err := u.auditMailbox(d, f); err != nil || len(f[mailuser.Missing])+len(f[mailuser.Reappeared]) > 0 {
-			s.t.Errorf("%s: mbsync has deleted another message than #%d: %v %v", when, victim, err, f)
+			s.t.Errorf("%s: mbsync deleted a message other than #%d: %v %v", when, victim, err, f)
 		}
 	}
 }
@@ -122,13 +122,14 @@ func (s *mailSite) compareCaches(when string, u *mailUser, d *shippedDovecot, fo
 		for number, l := range u.letters {
 			isElsewhere := func(place mailuser.Place) bool { return place.Folder != folder }
 			count := len(slices.DeleteFunc(slices.Clone(stored[number]), isElsewhere))
-			// mbsync has seen the message leave on the other server, and does not look at its UID again.
+			// mbsync saw the message disappear on the other server, and won't check its UID
+			// again.
 			hasLeft := len(l.handledOn) > 0 && !l.handledOn[d] && len(cached[number]) == 0
 			if len(cached[number]) != count && !hasLeft {
 				s.t.Errorf("%s: mbsync has #%d of %s %d times in %s, and the server %d times", when, number, u.address, len(cached[number]), folder, count)
 			}
 			if folder == "INBOX" && count > 0 && len(fetched[number]) == 0 {
-				s.t.Errorf("%s: mpop has missed #%d of %s", when, number, u.address)
+				s.t.Errorf("%s: mpop missed #%d of %s", when, number, u.address)
 			}
 		}
 	}

@@ -32,7 +32,7 @@ func TestDovecotPluginsMustMatchAtSetup(t *testing.T) {
 		d := startForSelfTest(t, "", compressIn(protocol), "")
 		want := fmt.Sprintf(`add %s to mail_plugins in "protocol doveadm"`, compressionPlugin())
 		if out, err := d.setUp(); err == nil || !strings.Contains(out, want) {
-			t.Errorf("protocol %s: want a refusal with %q, got %v:\n%s", protocol, want, err, out)
+			t.Errorf("protocol %s: want an error with %q, got %v:\n%s", protocol, want, err, out)
 		}
 	}
 	startForSelfTest(t, "", compressIn("imap")+compressIn("pop3")+compressIn("doveadm"), "").mustSetUp()
@@ -55,7 +55,7 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 			s.a.doveadm("", "reload")
 			s.awaitMismatch("passive")
 			if found := s.b.doveadm("", "search", "-u", bobAddress, "mailbox", "INBOX", "all"); strings.Count(found, "\n") != 2 {
-				t.Errorf("mail was replicated in spite of the mismatch:\n%s", found)
+				t.Errorf("mail was replicated despite the mismatch:\n%s", found)
 			}
 
 			s.b.insertSettings(compressIn("pop3") + compressIn("doveadm"))
@@ -63,7 +63,7 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 			s.awaitReplication("replication resumes", 0, hasOnlyTheAlias)
 			want := s.a.readBobsMail()
 			if s.b.readBobsMail() == want {
-				t.Fatal("the replica needs no rebuilding")
+				t.Fatal("the replica doesn't need rebuilding")
 			}
 
 			config := " " + s.a.config() + " "
@@ -71,14 +71,14 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 				"doveadm ", "doveadm -c"+config, "mailraft dovecot reseed ", exe+" dovecot reseed --dovecot-config"+config)
 			out, _ := s.a.command("sh", "-c", guide.Section("Rebuild unreadable replicas")[0]).CombinedOutput() // fails for the alias
 			if !strings.Contains(string(out), bobAddress+": reseed scheduled") {
-				t.Fatalf("the guide's commands print:\n%s", out)
+				t.Fatalf("the guide's commands printed:\n%s", out)
 			}
 
 			s.eventually("the mailbox is rebuilt", func() error { return errorUnless(s.b.readBobsMail() == want) })
 			s.awaitReplication("the copy is in sync", 0, hasOnlyTheAlias)
 			s.expectSubjects(s.b, annAddress, "old")
 			if s.a.readBobsMail() != want {
-				t.Error("the active mailbox has changed")
+				t.Error("the active mailbox changed")
 			}
 		})
 	}

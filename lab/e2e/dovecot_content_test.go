@@ -157,7 +157,7 @@ func TestDovecotSyncRecoversFromRansomware(t *testing.T) {
 		if format == "maildir" { // mdbox has no messages left, so they're all restored
 			inspect := regexp.MustCompile(`doveadm (fetch .*)`).FindStringSubmatch(out)
 			if err == nil || inspect == nil {
-				a.t.Fatalf("want a refusal, got %v:\n%s", err, out)
+				a.t.Fatalf("want an error, got %v:\n%s", err, out)
 			}
 			b.run("sh", "-ec", "doveadm -c "+b.config()+" "+inspect[1]+" | grep -q original")
 			b.expectIntact(3)
@@ -192,7 +192,7 @@ func TestDovecotSyncReseedKeepsIntactMail(t *testing.T) {
 
 			service := a.startService(a.syncCommand(b))
 			if out := a.mustDecide("quarantine", "ann"); !strings.Contains(out, "doveadm fetch") {
-				a.t.Errorf("the listing lacks instructions:\n%s", out)
+				a.t.Errorf("the listing has no instructions:\n%s", out)
 			}
 			b.expectArchive(a.followConflictGuide(1))
 			service.kill()

@@ -324,7 +324,8 @@ func (one *deployment) runInitialSync() {
 	if one.system == withMailraft {
 		one.startSync()
 	} else {
-		// The replicator that starts last makes the first copy. That is many times cheaper if it runs on the empty server.
+		// The replicator that starts last does the initial sync, which is much cheaper
+		// if it runs on the empty server.
 		one.reloadAsPlainSite(one.a, one.b)
 		one.awaitIdle()
 		one.reloadAsPlainSite(one.b, one.a)
@@ -338,7 +339,7 @@ func (one *deployment) reloadAsPlainSite(d, other *shippedDovecot) {
 		settings = fmt.Sprintf(replicatorSettings, portOfAddress(d.doveadm), other.doveadm) + settings
 	}
 	writeText(d.t, d.dir+"/rival.conf", settings, 0o644)
-	syncPeer{d}.doveadm("", "reload") // unlike a restart, this keeps the count of its processor time
+	syncPeer{d}.doveadm("", "reload") // unlike a restart, this preserves its CPU time counter
 	d.awaitPort(d.lmtp)
 }
 
@@ -366,7 +367,7 @@ type officeUser struct {
 // warm-up changes, so that one-time costs aren't measured.
 func (one *deployment) logIn() {
 	switch one.system {
-	case withReplicator: // the first server has failed to reach the second one, and would pause for minutes
+	case withReplicator: // the first server couldn't reach the second, and would back off for minutes
 		syncPeer{one.a}.doveadm("", "replicator", "replicate", "-p", "high", "*")
 	case withMailraft:
 		one.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
@@ -423,7 +424,7 @@ func (one *deployment) work() {
 
 // awaitFollowUpWork waits for all work triggered by the last change.
 func (one *deployment) awaitFollowUpWork() {
-	time.Sleep(12 * time.Second) // mailraft keeps looking for ten seconds after a delivery
+	time.Sleep(12 * time.Second) // mailraft keeps polling for ten seconds after a delivery
 	one.awaitReplicated()
 }
 
@@ -463,7 +464,8 @@ func measureMemory(t *testing.T, home string) (peak int) {
 		one.b.copyHome(home, user)
 	}
 
-	// Only three first copies run at a time. These six mailboxes pass for copied ones, so that all nine jobs start at once.
+	// Only three initial syncs run at a time. Make these six mailboxes look synced,
+	// so that all nine jobs start at once.
 	runCommand(t, "mkdir", "-p", filepath.Dir(one.a.checkpointPath(one.users[0])))
 	for _, user := range one.users[3:] {
 		const checkpoint = `{"Activation": 1, "Locations": [{"Index": %q, "Mail": %[1]q}, {"Index": %q, "Mail": %[2]q}]}`
@@ -476,10 +478,10 @@ func measureMemory(t *testing.T, home string) (peak int) {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", one.service.cmd.Process.Pid))
 	_, kilobytes, _ := strings.Cut(string(status), "VmHWM:")
 	if _, err := fmt.Sscan(kilobytes, &peak); err != nil {
-		t.Fatalf("cannot read the memory of the service: %v", err)
+		t.Fatalf("cannot read the service's memory usage: %v", err)
 	}
 	if peak /= 1024; peak >= maxPeak {
-		t.Errorf("the service has grown to %d MB, want less than %d", peak, maxPeak)
+		t.Errorf("the service grew to %d MB, want less than %d", peak, maxPeak)
 	}
 	return peak
 }

@@ -96,7 +96,8 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 			a.save("INBOX", 5, firstDelivery, "\ntext\n")
 			a.imap("CREATE Filed", "SELECT INBOX", "MOVE 4 Filed")
 			a.mustSync(b)
-			// A deletion on one server and the tombstone of a move on the other must not excuse the loss.
+			// A deletion on one server and a move's tombstone on the other must not mask
+			// the loss.
 			b.imap("SELECT INBOX", `STORE 2 +FLAGS Label`, `STORE 3 +FLAGS \Deleted`, "CLOSE")
 			a.save("INBOX", 3, firstDelivery, "\ntext\n")
 			const loseOnce = `case " $* " in *" sync "*) mkdir %s/once && rm $(grep -rlx 'Subject: 1' %s/Maildir/new %[2]s/Maildir/cur);; esac`

@@ -151,7 +151,7 @@ func TestDovecotMergesAPurgeFromBeforeASwitchover(t *testing.T) {
 	s.expectSubjects(s.b, annAddress, "old", "virus")
 	s.expectSubjects(s.a, annAddress, "old", "virus")
 	if out := s.runOnService("quarantine"); strings.Contains(out, annAddress) {
-		t.Errorf("the purge needs an administrator:\n%s", out)
+		t.Errorf("the purge required manual intervention:\n%s", out)
 	}
 }
 

@@ -48,7 +48,7 @@ func TestDovecotSyncReportsAFullDisk(t *testing.T) {
 
 			runCommand(t, "rm", "-r", ballast)
 			if recovered := p.settle(); recovered > 0 {
-				t.Error("the full disk has needed an administrator")
+				t.Error("the full disk required manual intervention")
 			}
 			p.audit()
 		})

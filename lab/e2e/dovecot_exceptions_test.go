@@ -44,7 +44,7 @@ func TestDovecotFailoverResubmitsOlderMailOnlyToExceptions(t *testing.T) {
 
 func TestDovecotForcedSwitchSyncsTheOtherMailboxes(t *testing.T) {
 	t.Parallel()
-	s := startExceptionSite(t, "--interval", "20s") // so that only the round of a switch copies the draft
+	s := startExceptionSite(t, "--interval", "20s") // so that only the switchover's round replicates the draft
 	s.setOwner(annAddress, 0)
 	s.send("new", annAddress)
 	s.awaitHealthyCopy("DB2", "a")
@@ -52,7 +52,7 @@ func TestDovecotForcedSwitchSyncsTheOtherMailboxes(t *testing.T) {
 
 	out, err := s.a.command(exe, "database", "activate", "DB2", "--copy", "b", "--socket", s.Members[0].Socket).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), annAddress) {
-		t.Fatalf("want a refusal that names the mailbox, got %v: %s", err, out)
+		t.Fatalf("want an error that mentions the mailbox, got %v: %s", err, out)
 	}
 
 	s.awaitReplication("the round after the refusal has ended", 0, func(*api.Replication) bool { return true })
@@ -114,10 +114,10 @@ func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
 
 	s.cli("database", "activate", "DB2", "--copy", "a")
 	if _, err := s.CLIOn(s.ctx, s.Members[0], "database", "copy", "remove", "DB2", "b"); !strings.Contains(fmt.Sprint(err), "--confirm DB2") {
-		t.Fatalf("the removal of the last copy has ended with %v", err)
+		t.Fatalf("removing the last copy returned %v", err)
 	}
 
-	// The remedy: the account is enabled while its server is the active one.
+	// The fix is to enable the account while its server is active.
 	s.cli("database", "activate", "DB2", "--copy", "b")
 	for _, d := range []syncPeer{s.a, s.b} {
 		d.addUsers(map[string]string{annAddress: ""})
@@ -150,12 +150,12 @@ func TestDovecotSkipsNamesThatAreNotFolders(t *testing.T) {
 	s.expectSubjects(s.b, annAddress, "new", "old", "old")
 	s.expectLoggedAtMost(1, "Mailbox doesn't exist")
 
-	// The script that raises the UIDs lists the folders too.
+	// The UID bump also lists the folders.
 	s.awaitHealthyCopy("DB2", "b")
 	s.cli("database", "activate", "DB2", "--copy", "b")
 	s.send("later", annAddress)
 	if marker, _ := os.ReadFile(filepath.Join(s.b.home(annAddress), "mailraft-used")); !strings.Contains(string(marker), "done") {
-		t.Errorf("the UIDs were not raised: the marker is %q", marker)
+		t.Errorf("the UIDs were not bumped: the marker is %q", marker)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestDovecotReplicatesAListedAliasThroughItsOwner(t *testing.T) {
 	s.awaitReplication("its mail is copied", 0, hasOnlyTheAlias)
 	s.expectSubjects(s.b, annAddress, "both", "old")
 	if log := s.service.readLog(); strings.Contains(log, "on the passive server") {
-		t.Errorf("one name's job has mistaken the other's push for a change:\n%s", log)
+		t.Errorf("the job for one username mistook the other's push for a change:\n%s", log)
 	}
 
 	s.disable(s.a, annAddress)

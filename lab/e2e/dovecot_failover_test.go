@@ -86,7 +86,7 @@ type mailSite struct {
 	syncCommand   []string        // runs the service on the first server
 
 	users      []*mailUser
-	lastNumber int // in the subject of the latest message
+	lastNumber int // number in the latest message's subject
 	random     *rand.Rand
 }
 
@@ -119,7 +119,7 @@ func startMailSite(t *testing.T, checksByIMAP bool) *mailSite {
 		addSecond = append(addSecond, "--imap", "imap://"+s.second.imap)
 	}
 	s.syncCommand = append(s.syncCommand, s.enrollService()...)
-	for _, u := range []*mailUser{s.users[18], s.users[20], s.users[27]} { // the crash finds the first one synchronized
+	for _, u := range []*mailUser{s.users[18], s.users[20], s.users[27]} { // the first one is in sync at the time of the crash
 		u.programs = newMailClients(t, u.address)
 	}
 	s.cli(addFirst...)
@@ -168,7 +168,8 @@ func (s *mailSite) fallBehind() {
 	s.simulateUsers(s.first, s.users)
 	s.checkWithClients("before the failover", s.first)
 
-	// The crash cuts the last synchronization short. It has finished some users, and only the INBOX of others.
+	// The crash interrupts the last sync, which has finished some users, and only
+	// INBOX for others.
 	sync := []string{"doveadm", "-c", s.first.config(), "sync", "-1", "-f"}
 	for i, u := range s.users[:20] {
 		switch {
@@ -201,7 +202,7 @@ func (s *mailSite) recordInboxSynchronization(u *mailUser) {
 			continue
 		}
 		l.handledOn[s.second] = l.habit == reads
-		// A message from before the last report is not sent again.
+		// Messages from before the last report aren't resubmitted.
 		l.isHalfMoved = l.habit == archives || l.habit == trashes || l.habit == deletes
 	}
 }
@@ -262,7 +263,7 @@ func (s *mailSite) switchBack() {
 	s.first.startService(s.syncCommand)
 	s.cli("database", "activate", "DB2", "--copy", "a")
 	if session.Noop().Wait() == nil {
-		s.t.Error("a session on the old server has survived the planned switch")
+		s.t.Error("a session on the old server survived the switchover")
 	}
 	s.recordSynchronization(s.users)
 	s.awaitRequests()
@@ -332,7 +333,7 @@ func (s *mailSite) checkVerification(copy string, want deliveryCounts) {
 		got.missing += len(c.NotFound)
 	}
 	if got != want || err == nil {
-		s.t.Errorf("the verification of copy %s counts %+v (%v), want %+v and a failure", copy, got, err, want)
+		s.t.Errorf("verifying copy %s: got %+v (%v), want %+v and a failure", copy, got, err, want)
 	}
 }
 
@@ -350,13 +351,13 @@ func (s *mailSite) awaitResubmission(want deliveryCounts) {
 	if err := s.readJSON(&request, "resubmit", "show", database.Item.Request); err != nil {
 		s.t.Fatal(err)
 	}
-	s.t.Logf("copy %s lacked %d deliveries, and had %d", database.Item.Active, want.missing, want.present)
+	s.t.Logf("copy %s was missing %d deliveries, and had %d", database.Item.Active, want.missing, want.present)
 	got := deliveryCounts{present: request.Total.Duplicates, missing: request.Total.Delivered - request.Total.Duplicates}
-	if s.checksByIMAP && (got.missing == 0 || got.missing > want.missing) { // it leaves out the mail from before the last report
-		s.t.Errorf("the request counts %+v, want %+v", got, want)
+	if s.checksByIMAP && (got.missing == 0 || got.missing > want.missing) { // it excludes mail from before the last report
+		s.t.Errorf("request counts are %+v, want %+v", got, want)
 	}
 	if all := want.present + want.missing; request.Total.Sent >= all {
-		s.t.Errorf("all %d deliveries were sent again, although the service has reported", all)
+		s.t.Errorf("all %d deliveries were resubmitted despite the replication report", all)
 	}
 }
 
@@ -402,7 +403,7 @@ func (s *mailSite) sendTo(users ...*mailUser) {
 		to = append(to, u.address)
 	}
 	header += fmt.Sprintf("From: s%d@sender.example\r\nTo: %s\r\nSubject: %s #%[1]d\r\n", number, strings.Join(to, ", "), subject)
-	// All messages have the same body, so that it does not tell them apart.
+	// All messages have the same body, so it can't be used to tell them apart.
 	id := s.submit(s.Members[number%len(s.Members)].SMTP, sender, to, header+"\r\nHello.\r\n")
 	for _, u := range users {
 		u.lastID = id

@@ -32,7 +32,7 @@ func (d syncPeer) syncWithAudit(passive syncPeer) (log string) {
 func (d syncPeer) expectQuietAudit(passive syncPeer) {
 	d.t.Helper()
 	if out := d.syncWithAudit(passive); strings.Contains(out, guardWarning) {
-		d.t.Errorf("the audit has raised an alarm:\n%s", out)
+		d.t.Errorf("the audit raised an alarm:\n%s", out)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestDovecotSyncAuditsAnOrdinaryDayWithoutAlarm(t *testing.T) {
 		a.mustSync(b)
 		b.imap("SELECT Work", `STORE 1 +FLAGS \Deleted`, "CLOSE")
 		if _, err := a.sync(b, failingSyncs); err == nil {
-			t.Fatal("the merge has succeeded")
+			t.Fatal("the merge unexpectedly succeeded")
 		}
 		runJob("expunge -u ann mailbox Work subject 4")
 		a.expectQuietAudit(b)

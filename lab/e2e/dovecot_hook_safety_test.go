@@ -52,7 +52,7 @@ func TestDovecotSetupPrintsTheFixForUnsafePermissions(t *testing.T) {
 		out, err := d.setUp()
 		_, fix, hasFix := strings.Cut(out, " run: ")
 		if err == nil || !hasFix {
-			t.Fatalf("after %q, want a refusal with a command, got %v:\n%s", mistake, err, out)
+			t.Fatalf("after %q, want an error with a command, got %v:\n%s", mistake, err, out)
 		}
 		d.runScript(fix)
 		d.mustSetUp()
@@ -69,7 +69,7 @@ func TestDovecotHookDoesNotFollowPlantedSymlinks(t *testing.T) {
 		_ = d.command(d.hook(), "announce", "6", "0").Run()
 		_ = d.command(d.hook(), "note-removal", "ann", "1").Run()
 		if got := d.runScript("find private -printf '%p %m,'"); got != "private 700,private/key 700," {
-			t.Errorf("a link to %s has left %s", target, got)
+			t.Errorf("a link to %s left %s behind", target, got)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestDovecotSetupFixesItsFileModes(t *testing.T) {
 		d.runScript(mistake)
 		d.mustSetUp()
 		if got := d.runScript(listModes); got != want {
-			t.Errorf("after %q, the setup has left:\n%s", mistake, got)
+			t.Errorf("after %q, setup left behind:\n%s", mistake, got)
 		}
 	}
 }

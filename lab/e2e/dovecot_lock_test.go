@@ -47,7 +47,7 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 			before := site.probeAccess(d, "Before")
 			site.setUp(d)
 			if after := site.probeAccess(d, "After"); !slices.Equal(after, before) {
-				t.Errorf("access before the setup:\n%s\nafterwards:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
+				t.Errorf("access before setup:\n%s\nafter:\n%s", strings.Join(before, "\n"), strings.Join(after, "\n"))
 			}
 
 			site.deleteMail(d)
@@ -59,7 +59,7 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 			log, _ := os.ReadFile(d.dir + "/errors.log")
 			log = startedDuringReload.ReplaceAll(log, nil)
 			if regexp.MustCompile(`Panic|Fatal|mailraft-hook|(?i)\bacl\b`).Match(log) {
-				t.Error("Dovecot has logged errors")
+				t.Error("Dovecot logged errors")
 			}
 			site.expectCleanUninstall(d)
 		})
@@ -79,7 +79,7 @@ func TestDovecotLocksWithoutGivingUsersAGroup(t *testing.T) {
 	d.imap(`LIST "" *`)
 	d.await("Dovecot has logged its ACLs", func() error { return d.command("grep", "imap.*acl username", d.dir+"/debug").Run() })
 	if found := d.runScript("grep 'group added' debug || :"); found != "" {
-		t.Errorf("Dovecot has logged:\n%s", found)
+		t.Errorf("Dovecot logged:\n%s", found)
 	}
 }
 
@@ -105,13 +105,13 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 	for want, settings := range failures {
 		writeText(t, d.config(), string(config)+settings, 0o644)
 		if out, err := d.setUp(); err == nil || !strings.Contains(out, want) {
-			t.Errorf("want a refusal with %q, got %v:\n%s", want, err, out)
+			t.Errorf("want an error with %q, got %v:\n%s", want, err, out)
 		}
 	}
 
 	writeText(t, d.config(), string(config)+"mail_full_filesystem_access = yes\n", 0o644)
 	if out := d.setUpSingle(); !strings.Contains(out, "Users can see and modify folder Expunged because mail_full_filesystem_access") {
-		t.Errorf("the setup does not warn:\n%s", out)
+		t.Errorf("setup printed no warning:\n%s", out)
 	}
 	d.imap("SELECT INBOX")
 }
@@ -120,7 +120,7 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 func TestDovecotLocksWithAMissingGlobalACLFile(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {
-		t.Skip("Dovecot 2.4 has its ACLs among its settings")
+		t.Skip("Dovecot 2.4 keeps ACLs in its settings")
 	}
 	d := startSyncPeer(t, dovecotSite{settings: "mail_plugins = acl\nplugin {\n acl = vfile:DIR/acl\n}\n"})
 
@@ -131,7 +131,7 @@ func TestDovecotLocksWithAMissingGlobalACLFile(t *testing.T) {
 
 	d.removeSetup()
 	if _, err := os.Stat(d.dir + "/acl"); err == nil {
-		t.Error("the way back has left the file")
+		t.Error("uninstalling left the file behind")
 	}
 }
 
@@ -166,7 +166,7 @@ func (s lockedSite) start(t *testing.T) syncPeer {
 	settings += "!include_try DIR/expiry.conf\n"
 	settings = strings.NewReplacer("PREFIX", s.prefix, "SEPARATOR", s.separator).Replace(settings)
 
-	// The user database overrides the groups in the settings, even with none.
+	// The userdb overrides the groups in the settings, even with an empty list.
 	noGroups := byVersion("default_fields = acl_groups=\n}", "fields {\n acl_groups =\n}\n}")
 	userdb := strings.Replace(byVersion(userdb23, userdb24), "}", noGroups, 1)
 	d := syncPeer{startUnprepared(limitScenario(t), t, dovecotSite{settings: settings, format: s.format, userdb: userdb})}
@@ -175,7 +175,7 @@ func (s lockedSite) start(t *testing.T) syncPeer {
 	writeText(t, d.dir+"/masters", "mailraft:{PLAIN}secret\nadmin:{PLAIN}secret\n", 0o644)
 	runCommand(t, "mkdir", "-p", d.dir+"/mail/virtual/All", d.dir+"/mail/public/.News/cur", d.dir+"/mail/public/.Board/cur")
 	writeText(t, d.dir+"/mail/virtual/All/dovecot-virtual", s.expand("INBOX\n~*\n~Expunged\n  all\n"), 0o644)
-	writeText(t, d.dir+"/mail/public/.Board/dovecot-acl", "user=bob lr\n", 0o644) // without effect on a site without ACLs
+	writeText(t, d.dir+"/mail/public/.Board/dovecot-acl", "user=bob lr\n", 0o644) // has no effect on a site without ACLs
 
 	rule := `require "fileinto";
 		if header :is "subject" "own" { fileinto "~Expunged"; }
@@ -196,7 +196,7 @@ func (s lockedSite) setUp(d syncPeer) {
 
 	first := run()
 	if again := run(); !strings.Contains(again, "0 files to change") {
-		d.t.Fatalf("the first setup:\n%s\nthe second one:\n%s", first, again)
+		d.t.Fatalf("first setup:\n%s\nsecond setup:\n%s", first, again)
 	}
 	d.awaitPort(d.lmtp)
 }
@@ -251,7 +251,7 @@ func (s lockedSite) probeAccess(d syncPeer, folder string) (results []string) {
 	}
 
 	if isShared := slices.Contains(results, "bob: SELECT Shared/cyd/NEW/Team"); isShared != (s.acl != "") {
-		d.t.Fatalf("sharing works: %t; these commands have succeeded: %q", isShared, results)
+		d.t.Fatalf("sharing works: %t; commands that succeeded: %q", isShared, results)
 	}
 	return results
 }
@@ -288,7 +288,7 @@ func (s lockedSite) attack(d syncPeer) {
 	d.t.Helper()
 	d.imap(s.expand("CREATE ~Mine"))
 	folders := map[string][]string{"ann": {"~Expunged", "~Expunged/", "inbox/Expunged", "Alias/Expunged"}, "ann*admin": {"~Expunged"}}
-	if s.acl != "" { // Ann shares everything, also with herself
+	if s.acl != "" { // Ann shares everything, even with herself
 		d.imap("SETACL INBOX bob lrwstipekxa", "SETACL INBOX ann lrwstipekxa")
 		d.runIMAP("bob", s.expand("SELECT Shared/ann/INBOX"))
 		folders["ann"], folders["bob"] = append(folders["ann"], "Shared/ann/Expunged"), []string{"Shared/ann/Expunged"}
@@ -311,13 +311,14 @@ func (s lockedSite) attack(d syncPeer) {
 		d.t.Errorf("LIST shows:%s", replies[0])
 	}
 	if !strings.Contains(replies[1], "* 1 EXISTS") {
-		d.t.Errorf("the virtual folder should have only the message of the inbox:%s", replies[1])
+		d.t.Errorf("the virtual folder should contain only the inbox message:%s", replies[1])
 	}
 	if isOK(replies[2]) || isOK(replies[3]) {
 		d.t.Errorf("Ann can have subfolders: %q", replies[2:])
 	}
 
-	// A rule that fails leaves the message in the inbox. Only the site's ACLs can close the public folder to rules.
+	// A rule that fails leaves the message in the inbox. Only the site's ACLs can
+	// keep rules out of the public folder.
 	deliverTo(d.t, d.lmtp, "ann", "Subject: own\r\n\r\ntext\r\n")
 	deliverTo(d.t, d.lmtp, "ann", "Subject: public\r\n\r\ntext\r\n")
 	d.run("sh", "-c", `printf 'Subject: lda\n\n' | /usr/lib/dovecot/dovecot-lda -c "$0" -d ann -m "$1"`, d.config(), s.expand("~Expunged"))
@@ -344,7 +345,7 @@ func (s lockedSite) expectDeletedMailStaysDeleted(d syncPeer) {
 
 	d.deliverStamped("ann", 2, 2)
 	if inbox := s.listSubjects(d, "INBOX"); slices.Contains(inbox, "2") {
-		d.t.Errorf("a deleted message has come back: %q", inbox)
+		d.t.Errorf("a deleted message reappeared: %q", inbox)
 	}
 	if got := s.listSubjects(d, "~Expunged"); !slices.Equal(got, []string{"1", "2", "3"}) {
 		d.t.Errorf("Expunged has %q, want the three deleted messages", got)
@@ -372,11 +373,11 @@ func (s lockedSite) restoreMessage(d syncPeer) {
 
 	full := byVersion(" -o plugin/quota_rule=*:messages=1 copy ", " -o quota_message_count=1 copy ")
 	if out, err := d.command("sh", "-c", strings.Replace(bringBack, " copy ", full, 1)).CombinedOutput(); err == nil {
-		d.t.Errorf("a full mailbox has taken the message: %s", out)
+		d.t.Errorf("a full mailbox accepted the message: %s", out)
 	}
 	d.run("sh", "-c", bringBack)
 	if reply := s.try(d, "ann", "SELECT INBOX", "SEARCH UNDELETED SUBJECT 2")[1]; !strings.Contains(reply, "* SEARCH ") {
-		d.t.Errorf("Ann does not see the message again:%s", reply)
+		d.t.Errorf("Ann can't see the restored message:%s", reply)
 	}
 
 	if !s.isSingle {
@@ -385,7 +386,7 @@ func (s lockedSite) restoreMessage(d syncPeer) {
 			d.t.Errorf("the passive server has %q, want %q", got, want)
 		}
 		if reply := s.try(passive, "ann", "SELECT ~Expunged")[0]; isOK(reply) || !slices.Contains(s.listSubjects(passive, "~Expunged"), "1") {
-			d.t.Errorf("the passive server lacks the deleted mail, or Ann can open it there:%s", reply)
+			d.t.Errorf("the deleted mail is missing on the passive server, or Ann can open it there:%s", reply)
 		}
 	}
 }
@@ -416,7 +417,7 @@ func (s lockedSite) expectCleanUninstall(d syncPeer) {
 
 	d.removeSetup()
 	if rules, _ := os.ReadFile(filepath.Join(d.dir, "acl")); string(rules) != siteRules {
-		d.t.Errorf("after the way back, the site's ACL file is:\n%s", rules)
+		d.t.Errorf("after uninstalling, the site's ACL file is:\n%s", rules)
 	}
 
 	d.doveadm("", "reload")

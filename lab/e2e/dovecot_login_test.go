@@ -71,10 +71,10 @@ func TestDovecotLocksAndKeepsUserdbFields(t *testing.T) {
 
 	replies := lockedSite{}.try(d, "ann", "NAMESPACE", "CREATE Old", "RENAME Old Expunged")
 	if !strings.Contains(replies[0], "team.") || strings.Contains(replies[0], "board.") {
-		t.Errorf("Ann should have only the public namespace of the team:%s", replies[0])
+		t.Errorf("Ann should have only the team's public namespace:%s", replies[0])
 	}
 	if isOK(replies[2]) {
-		t.Error("the script has not created the folder")
+		t.Error("the script did not create the folder")
 	}
 }
 
@@ -94,7 +94,7 @@ func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
 			d := startLoginSite(t, "service imap {\n"+site.settings+"}\n", "")
 			out := d.setUpAndRestart()
 			if warns := strings.Contains(out, "Users can see and modify"); warns == site.isLocked {
-				t.Errorf("the setup prints:\n%s", out)
+				t.Errorf("setup printed:\n%s", out)
 			}
 
 			for range 3 {
@@ -108,7 +108,8 @@ func TestDovecotLocksNothingIfTheScriptHasNoMailOwner(t *testing.T) {
 	t.Parallel()
 	const user, owner = " {\nuser = nobody\n}\n", " {\nmail_uid = nobody\nmail_gid = nogroup\n}\n"
 	byService := "service imap" + user + "service lmtp" + user
-	// In Dovecot 2.4, our check for duplicates would run as root, and lack an owner that only "protocol lmtp" names.
+	// In Dovecot 2.4, our duplicate check would run as root, and wouldn't see a
+	// mail owner that's only set in "protocol lmtp".
 	byProtocol := "protocol imap" + owner + byVersion("protocol lmtp"+owner, "service lmtp"+user)
 	alsoForDoveadm := "protocol imap" + owner + "protocol lmtp" + owner + "protocol doveadm" + owner
 
@@ -117,16 +118,16 @@ func TestDovecotLocksNothingIfTheScriptHasNoMailOwner(t *testing.T) {
 		d.editFile("users", ":65534:65534:", ":::")
 
 		if out := d.setUpAndRestart(); !strings.Contains(out, "set mail_uid and mail_gid globally") {
-			t.Errorf("the setup does not name the remedy:\n%s", out)
+			t.Errorf("setup did not suggest the fix:\n%s", out)
 		}
 		d.imap("SELECT INBOX")
 
 		d.editFile("dovecot.conf", "ssl = no\n", "ssl = no\nmail_uid = nobody\nmail_gid = nogroup\n")
 		if out := d.setUpAndRestart(); strings.Contains(out, "Users can see and modify") {
-			t.Errorf("the remedy does not help:\n%s", out)
+			t.Errorf("the suggested fix did not work:\n%s", out)
 		}
 		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
-			t.Error("the script has not created the folder")
+			t.Error("the script did not create the folder")
 		}
 	}
 }
@@ -139,13 +140,13 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 
 	out := d.setUpAndRestart()
 	if warns := strings.Contains(out, "give that section a lowercase name"); warns != (*dovecot24Tree != "") {
-		t.Errorf("the setup prints:\n%s", out)
+		t.Errorf("setup printed:\n%s", out)
 	}
-	if out := d.run(exe, "host", "reconfigure", "--dovecot-config", d.config()); out != "" { // it does not ask the user database
-		t.Errorf("a renewal decides otherwise than the setup:\n%s", out)
+	if out := d.run(exe, "host", "reconfigure", "--dovecot-config", d.config()); out != "" { // it doesn't query the userdb
+		t.Errorf("reconfiguring made a different decision than setup:\n%s", out)
 	}
 	if reply := (lockedSite{}).try(d, "ann", "NAMESPACE")[0]; strings.Contains(reply, "Board.") {
-		t.Errorf("Ann has got the namespace of the board:%s", reply)
+		t.Errorf("Ann has access to the board's namespace:%s", reply)
 	}
 }
 
@@ -157,11 +158,11 @@ func TestDovecotRunsAnUpdatedHookWithoutAReload(t *testing.T) {
 	d.run("chmod", "a+r", d.hook())
 
 	if out := d.run(exe, "host", "reconfigure", "--dovecot-config", d.config()); strings.Contains(out, "reloaded") {
-		t.Errorf("the renewal has ended the sessions of users:\n%s", out)
+		t.Errorf("reconfiguring disconnected users:\n%s", out)
 	}
 	d.imap("SELECT INBOX")
 	if mode := d.run("stat", "-c", "%a", d.hook()); mode != "711\n" {
-		t.Errorf("the hook has the mode %s", mode)
+		t.Errorf("the hook's mode is %s", mode)
 	}
 }
 
@@ -187,7 +188,7 @@ func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
 func TestDovecotLocksAndKeepsTheSitesPostLoginService(t *testing.T) {
 	t.Parallel()
 	const script = "#!/bin/sh\nid >>DIR/logins\n[ ! -e DIR/closed ] || exit 0\nexec \"$@\"\n"
-	internalUser := byVersion("$default_internal_user", "nobody") // the tree with Dovecot 2.4 lacks that user
+	internalUser := byVersion("$default_internal_user", "nobody") // that user doesn't exist in the Dovecot 2.4 tree
 
 	for _, theirs := range []string{
 		"executable = script-login DIR/script\nuser = mail\nextra_groups = nogroup",
@@ -202,17 +203,17 @@ func TestDovecotLocksAndKeepsTheSitesPostLoginService(t *testing.T) {
 
 		d.setUpAndRestart()
 		if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; isOK(reply) {
-			t.Errorf("%s: our script has not created the folder", theirs)
+			t.Errorf("%s: our script did not create the folder", theirs)
 		}
 		logins, _ := os.ReadFile(d.dir + "/logins")
 		if before, after, _ := strings.Cut(strings.TrimSpace(string(logins)), "\n"); after != before {
-			t.Errorf("%s: the site's script runs as %q, but ran as %q", theirs, after, before)
+			t.Errorf("%s: the site's script now runs as %q, want %q", theirs, after, before)
 		}
 
 		writeText(t, d.dir+"/closed", "", 0o644)
 		if c, err := d.logIn("ann"); err == nil {
 			c.Close()
-			t.Errorf("%s: the site's script cannot refuse a login", theirs)
+			t.Errorf("%s: the site's script cannot reject a login", theirs)
 		}
 	}
 }
@@ -239,7 +240,7 @@ func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 			"language en {\ndefault = yes\n}\nlanguage_tokenizers = generic\n")})
 
 	for _, d := range []syncPeer{a, b} {
-		d.run("truncate", "-s", "0", d.dir+"/errors.log") // the test has reloaded Dovecot, and has tried its ports
+		d.run("truncate", "-s", "0", d.dir+"/errors.log") // caused by the test reloading Dovecot and probing its ports
 	}
 
 	a.deliverStamped("ann", 1, 0)
@@ -260,7 +261,7 @@ func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 	for _, d := range []syncPeer{a, b} {
 		log, _ := os.ReadFile(d.dir + "/errors.log")
 		if found := regexp.MustCompile(`.*(Warning|Error|Fatal|Panic): .*`).FindAll(log, -1); found != nil {
-			t.Errorf("Dovecot has logged:\n%s", bytes.Join(found, []byte("\n")))
+			t.Errorf("Dovecot logged:\n%s", bytes.Join(found, []byte("\n")))
 		}
 	}
 }
@@ -270,7 +271,7 @@ func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 func TestDovecotLocksAreRemovedAfterAPreflightCheckFails(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {
-		t.Skip("Dovecot 2.4 has its ACLs among its settings")
+		t.Skip("Dovecot 2.4 keeps ACLs in its settings")
 	}
 	d := startLoginSite(t, "mail_plugins = acl\nplugin {\nacl = vfile:DIR/acl\n}\n", "")
 	writeText(t, d.dir+"/acl", siteRules, 0o644)

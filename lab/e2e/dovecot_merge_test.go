@@ -100,11 +100,11 @@ func TestDovecotReportsAUserWhoExistsOnOnlyOneServer(t *testing.T) {
 	expectRefusal := func(user string) {
 		t.Helper()
 		if _, err := s.CLIOn(s.ctx, s.Members[0], "database", "activate", "DB2", "--copy", "a"); !strings.Contains(fmt.Sprint(err), user) {
-			t.Fatalf("want a refusal that names %s, got %v", user, err)
+			t.Fatalf("want an error that mentions %s, got %v", user, err)
 		}
 	}
 
-	// Bob's mailbox is copied, and does not change.
+	// Bob's mailbox is replicated and doesn't change.
 	s.disable(s.a, bobAddress)
 	expectRefusal(bobAddress)
 	s.a.addUsers(map[string]string{bobAddress: ""})

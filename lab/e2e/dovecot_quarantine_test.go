@@ -31,7 +31,7 @@ func TestDovecotSyncQuarantinesASmallLossAndContinues(t *testing.T) {
 			for n, folder := range []string{"INBOX", "INBOX", "INBOX", "Work"} {
 				a.save(folder, n+1, firstDelivery, body)
 			}
-			a.imap("CREATE Old", "CREATE Old.Sub", "DELETE Old") // doveadm goes on listing the parent
+			a.imap("CREATE Old", "CREATE Old.Sub", "DELETE Old") // doveadm still lists the parent
 			a.imap("SELECT Work", `STORE 1 +FLAGS \Flagged`)
 			a.mustSync(b)
 
@@ -51,7 +51,7 @@ func TestDovecotSyncQuarantinesASmallLossAndContinues(t *testing.T) {
 			listed := b.followGuide("quarantine") // the commands also work on the other server
 			for _, line := range []string{`quarantined +"INBOX" .* "1"`, `quarantined +"Done" .* "4"`} {
 				if !regexp.MustCompile(line).MatchString(listed) {
-					t.Errorf("the list lacks %s:\n%s", line, listed)
+					t.Errorf("the list is missing %s:\n%s", line, listed)
 				}
 			}
 			b.mustDecide("recover", "ann")
@@ -92,7 +92,7 @@ func TestDovecotSyncSuspendsAtAMassLossOverManyRounds(t *testing.T) {
 			want, wantQuarantine := all, []string(nil)
 			if decision == "accept-loss" {
 				if out, err := a.decide("accept-loss", "ann"); err == nil || !strings.Contains(out, "is missing 15 messages") {
-					t.Errorf("want the number of messages and a refusal, got %v:\n%s", err, out)
+					t.Errorf("want an error and the number of messages, got %v:\n%s", err, out)
 				}
 				a.expectQuarantine("ann suspended 10 0")
 				a.followGuide("accept-loss")
@@ -207,7 +207,8 @@ func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
 	a.expectSuspension(b)
 	a.decideWithService(b, "accept-loss", "--confirm", "ann", "ann")
 
-	// The Safety Net sends the lost message again, and that file is lost too. Dovecot 2.3 cannot notice it beside an unreadable one.
+	// The Safety Net resubmits the lost message, and that file is lost too. Dovecot
+	// 2.3 can't detect this while another file is unreadable.
 	a.save("INBOX", 1, secondDelivery, "\ntext\n")
 	a.mustSync(b)
 	a.listVisible() // puts the headers into the cache, where Dovecot finds them without the file
@@ -290,7 +291,7 @@ func TestDovecotSyncKeepsQuarantinedMailWhenTheHomeIsReseeded(t *testing.T) {
 	a.mustSync(b)
 	old, _ := filepath.Glob(b.home("ann") + ".mailraft-*")
 	if len(old) != 1 {
-		t.Fatalf("the reseed has left %q, want one directory", old)
+		t.Fatalf("the reseed left %q, want one directory", old)
 	}
 	os.RemoveAll(old[0])
 
@@ -312,7 +313,7 @@ func TestDovecotSyncRecoversQuarantinedMailAfterAFailover(t *testing.T) {
 
 	a.loseFile(user, fmt.Sprintf("letter #%d", number))
 	a.runIMAP(user, "SELECT Filed")
-	p.awaitReport("DB2", "b") // a quarantine does not hold the report back
+	p.awaitReport("DB2", "b") // a quarantine doesn't delay the report
 	p.eventually("the status names the mailbox", func() error {
 		if out, _ := p.CLIOn(p.ctx, p.Members[0], "status"); !strings.Contains(out, user) { // its exit code depends on the health
 			return fmt.Errorf("%w: %s", errNotYet, out)
@@ -326,7 +327,7 @@ func TestDovecotSyncRecoversQuarantinedMailAfterAFailover(t *testing.T) {
 	}
 	p.audit()
 	if !slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == number && m.folder == "Filed" }) {
-		t.Errorf("#%d has not returned to its folder: %v", number, p.list(1))
+		t.Errorf("#%d was not restored to its folder: %v", number, p.list(1))
 	}
 }
 

@@ -47,7 +47,7 @@ func TestPairUnderRandomFaults(t *testing.T) {
 			faults := p.listFaults()
 			order := rand.New(rand.NewPCG(*pairSeed, 0)).Perm(len(faults))
 			for episode := range *pairEpisodes {
-				f := faults[order[(episode+n*len(faults)/2)%len(faults)]] // a short run of both formats has all kinds
+				f := faults[order[(episode+n*len(faults)/2)%len(faults)]] // even a short run of both formats covers every kind
 				t.Logf("seed %d, episode %d: %s; copy %s is active", *pairSeed, episode, f.name, p.names[p.active])
 				p.work()
 				f.happen()
@@ -166,7 +166,7 @@ func (p *randomPair) listFaults() []fault {
 }
 
 func (p *randomPair) awaitResubmissions() {
-	p.eventually("all requests have ended", func() error {
+	p.eventually("all requests have finished", func() error {
 		if open := p.cli("resubmit", "list", "-o", "id"); open != "" {
 			return fmt.Errorf("%w: %s", errNotYet, open)
 		}
@@ -212,7 +212,7 @@ func (p *randomPair) switchOver() {
 	p.active = 1 - p.active
 	p.cli("database", "activate", "DB2", "--copy", p.names[p.active])
 	if after := p.list(p.active); !slices.Equal(after, before) {
-		p.t.Errorf("before the planned switch, users had\n%v\nand now\n%v", before, after)
+		p.t.Errorf("before the switchover, users had\n%v\nbut now have\n%v", before, after)
 	}
 	p.awaitResubmissions()
 	p.work()
@@ -224,10 +224,10 @@ func (p *randomPair) damagePassive(damage func(server int)) {
 	p.damage(1-p.active, damage)
 	p.start(1 - p.active)
 	if recovered := p.settle(); recovered > 0 {
-		p.t.Error("damage on the passive server has needed an administrator")
+		p.t.Error("damage on the passive server required manual intervention")
 	}
 	if after := p.list(p.active); !slices.Equal(after, before) {
-		p.t.Errorf("before the damage on the passive server, users had\n%v\nand now\n%v", before, after)
+		p.t.Errorf("before the passive server was damaged, users had\n%v\nbut now have\n%v", before, after)
 	}
 }
 
@@ -310,7 +310,7 @@ func (p *randomPair) work() {
 	p.awaitEmptyQueue()
 	for _, user := range p.users {
 		var c *mailuser.Session
-		p.eventually("the user logs in", func() (err error) { // the server may be closed after a planned switch
+		p.eventually("the user logs in", func() (err error) { // the server may be closed after a switchover
 			c, err = p.servers[p.active].logIn(user)
 			return err
 		})
@@ -320,7 +320,8 @@ func (p *randomPair) work() {
 			if err == nil {
 				continue
 			}
-			// Dovecot ends a session in which it repairs its index, which can be long after the damage.
+			// Dovecot closes a session when it repairs the index, which can be long after
+			// the damage.
 			if !p.wasDamaged[p.active] || !errors.Is(err, io.ErrUnexpectedEOF) {
 				p.t.Fatalf("%s works: %v", user, err)
 			}
@@ -368,7 +369,7 @@ func (p *randomPair) act(c *mailuser.Session, user string) error {
 		p.isReplaced[user] = true
 		err = errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
 		if err != nil && strings.Contains(err.Error(), "added to mailbox during deletion") {
-			return nil // Dovecot keeps a folder that gets mail meanwhile, such as the duplicate that stays; it has no code for this
+			return nil // Dovecot keeps a folder that gets mail meanwhile, such as the surviving duplicate; there's no error code for this
 		}
 		return err
 	}
@@ -440,7 +441,7 @@ func (p *randomPair) checkUIDs() {
 	for _, user := range p.users {
 		for _, folder := range p.read(p.active, user) {
 			if folder.Name == "Work" && p.isReplaced[user] {
-				continue // a running push can give it the UIDVALIDITY of the deleted folder, until that push is verified
+				continue // a push in progress can give it the deleted folder's UIDVALIDITY, until the push is verified
 			}
 			if err := errors.Join(p.history.CheckModSeq(folder), p.history.CheckUIDs(folder)); err != nil {
 				p.t.Error(err)
@@ -466,14 +467,14 @@ func (p *randomPair) settle() (recovered int) {
 	})
 
 	now, isOverLimit := mail.At(time.Now()), false
-	p.eventually("the passive server is complete", func() error {
+	p.eventually("the passive server is in sync", func() error {
 		c := p.readCopy("DB2", p.names[passive])
 		for _, row := range host.listQuarantine() {
-			// The test damages mailboxes so often that they can reach the limit of reseeds.
+			// The test damages mailboxes so often that they can hit the reseed limit.
 			state, _ := os.ReadFile(host.dir + "/run/mailraft/mailboxes/" + strings.Fields(row)[0] + ".json")
 			isOverLimit = isOverLimit || strings.Contains(string(state), `"IsOverLimit":true`)
 
-			// The list may be older than a recovery, and then the command refuses.
+			// The list may predate a recovery, in which case the command fails.
 			out, err := host.decide("recover", strings.Fields(row)[0])
 			p.t.Logf("%s: %s: %v; the report has %+v", row, out, err, c.Replication.Failed)
 			if !isOverLimit {
@@ -498,7 +499,7 @@ func (p *randomPair) settle() (recovered int) {
 func (p *randomPair) audit() {
 	onActive, onPassive := p.list(p.active), p.list(1-p.active)
 	if !slices.Equal(onActive, onPassive) {
-		p.t.Errorf("the passive server is reported complete, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
+		p.t.Errorf("the passive server is reported as in sync, but has\n%v\nwhile the active one has\n%v", onPassive, onActive)
 	}
 	for _, user := range p.users {
 		for _, d := range mailuser.Audit(p.read(p.active, user).Without(expunged), p.expectMail(user)) {

@@ -31,12 +31,12 @@ func TestDovecotFailoverReportsMailThatItCannotRestore(t *testing.T) {
 	s.cli("database", "resume-activation", "DB2")
 
 	var request api.OneRequest
-	s.eventually("the request of the failover has ended", func() error {
+	s.eventually("the failover's request has finished", func() error {
 		err := s.readJSON(&request, "resubmit", "show", "1")
 		return errorUnless(err == nil && request.Ended != 0)
 	})
 	if request.Failed != 3 {
-		t.Fatalf("%d deliveries have failed, want all three", request.Failed)
+		t.Fatalf("%d deliveries failed, want all three", request.Failed)
 	}
 
 	reason, command := s.findShortfall()
@@ -48,14 +48,14 @@ func TestDovecotFailoverReportsMailThatItCannotRestore(t *testing.T) {
 	s.cli(strings.Fields(command)[1:]...)
 	s.expectSubjects(s.b, annAddress, "old", "uncopied")
 	if reason, _ := s.findShortfall(); reason != "" {
-		t.Errorf("after the remedy, the status says %q", reason)
+		t.Errorf("after the fix, the status says %q", reason)
 	}
 }
 
 // findShortfall returns the status line about mail that couldn't be restored,
 // and the suggested command to resubmit it.
 func (s *exceptionSite) findShortfall() (reason, command string) {
-	status, _ := s.CLIOn(s.ctx, s.Members[0], "status") // it fails because the boundary is degraded
+	status, _ := s.CLIOn(s.ctx, s.Members[0], "status") // it fails because the cluster is degraded
 	for line := range strings.Lines(status) {
 		switch line = strings.TrimSpace(line); {
 		case strings.HasPrefix(line, "database DB2") && strings.Contains(line, "could not restore"):

@@ -73,7 +73,8 @@ func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
 			path := s.awaitListed()
 			s.awaitReplication("the user is no exception", 0, hasOnlyTheAlias)
 
-			// The new owner comes after a restart of the service, and works on the server that had the old mail.
+			// The new owner is added after a service restart, and uses the server that had
+			// the old mail.
 			s.service.kill()
 			for _, d := range []syncPeer{s.a, s.b} {
 				d.addUsers(map[string]string{bobAddress: ""})
@@ -91,7 +92,7 @@ func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
 				t.Errorf("the new owner has the rules %q", out)
 			}
 
-			// A failover sends mail again, but only that of the new owner may be stored.
+			// A failover resubmits mail, but only the new owner's may be stored.
 			s.a.resubmit(bobAddress, "former", time.Now().Add(-time.Hour))
 			s.a.resubmit(bobAddress, "present", time.Now())
 			s.expectSubjects(s.a, bobAddress, "present", "welcome")

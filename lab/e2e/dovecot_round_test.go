@@ -46,7 +46,7 @@ func TestDovecotKeepsAMessageThatIsMovedDuringTheLastRoundOfItsServer(t *testing
 	move := fmt.Sprintf("/usr/bin/doveadm -c %s move -u %s INBOX mailbox Filed all; ", a.config(), user)
 	p.runRoundWith(move + formatSyncAndKill("-f -m Filed"))
 	if slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == number }) {
-		t.Fatalf("the round has not removed the message from the passive server: %v", p.list(1))
+		t.Fatalf("the round did not remove the message from the passive server: %v", p.list(1))
 	}
 
 	p.failOver(func(server int) { p.loseVolume(server); p.isDamaged[server] = true })
@@ -69,7 +69,7 @@ func TestDovecotKeepsAMessageThatTheLastRoundHasCopiedButNotRecorded(t *testing.
 	}
 	p.killRoundAfterSync("-f")
 	if !slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == number }) {
-		t.Fatal("the round has not copied the message")
+		t.Fatal("the round did not copy the message")
 	}
 	p.failOver(func(server int) {
 		p.damage(server, func(int) { p.servers[server].loseFile(user, fmt.Sprintf("letter #%d", number)) })
@@ -90,7 +90,7 @@ func TestDovecotKeepsAMovedMessageWhoseFileIsLostDuringTheRound(t *testing.T) {
 	a.runIMAP(p.users[0], "SELECT Filed", `STORE 1 +FLAGS (\Flagged)`)
 	p.runRoundWith("rm -f " + a.home(p.users[0]) + "/Maildir/.Filed/cur/*")
 	if slices.ContainsFunc(p.list(1), func(m listed) bool { return m.folder == "Filed" }) {
-		t.Fatalf("the round has not repeated the loss on the passive server: %v", p.list(1))
+		t.Fatalf("the round did not replicate the loss to the passive server: %v", p.list(1))
 	}
 	p.service = a.startService(p.command)
 	p.settle()

@@ -36,7 +36,7 @@ func TestPairInOrdinaryUse(t *testing.T) {
 				d.addUsers(map[string]string{"bob": "", "cyd": "", "dan": ""}) // both servers have ann
 			}
 			service := a.startService(a.syncCommand(b))
-			a.await("the server has its first role", func() error { // a new role closes the logins that are under way
+			a.await("the server has its first role", func() error { // a role change aborts logins in progress
 				_, err := os.Stat(a.dir + "/run/mailraft/role")
 				return err
 			})
@@ -105,10 +105,10 @@ func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 	}
 
 	if hasIntervened(log) {
-		t.Error("the service has suspended or reseeded a mailbox")
+		t.Error("the service suspended or reseeded a mailbox")
 	}
 	if len(warnings) > 1 {
-		t.Errorf("the service has warned %d times, want once at most", len(warnings))
+		t.Errorf("the service logged %d warnings, want at most one", len(warnings))
 	}
 }
 
@@ -135,7 +135,7 @@ func (u *routineUser) audit(service *syncService) {
 			return nil
 		}
 		time.Sleep(time.Second)
-		return fmt.Errorf("it has\n%q\ninstead of\n%q", onPassive, onActive)
+		return fmt.Errorf("got\n%q\nwant\n%q", onPassive, onActive)
 	})
 }
 
@@ -146,10 +146,12 @@ func (d syncPeer) listState(user string) (lines []string) {
 		{"mailbox", "list", "-u", user, "-s"},
 		{"fetch", "-u", user, "mailbox uid hdr.subject flags", "all"},
 	} {
-		// A deleted parent of folders has no status, and the service may be changing the mailbox. Other errors leave a difference.
+		// A deleted parent folder has no status, and the service may be changing the
+		// mailbox. Any other error shows up as a difference.
 		out, _ := d.command(slices.Concat([]string{"doveadm", "-c", d.config(), "-f", "tab"}, args)...).Output()
 		for line := range strings.Lines(strings.ReplaceAll(string(out), `\Recent`, "")) {
-			// The last column can have the flags. Each server lists keywords in the order in which its folder first had them.
+			// The last column may hold the flags. Each server lists keywords in the order
+			// that its folder first saw them.
 			last := strings.LastIndexByte(line, '\t') + 1
 			words := append(strings.Fields(line[:last]), slices.Sorted(strings.FieldsSeq(line[last:]))...)
 			lines = append(lines, strings.Join(words, " "))
@@ -236,7 +238,7 @@ func startPairBeforeFullPush(t *testing.T, folder string) (a, b syncPeer) {
 	a.save(folder, 1, firstDelivery, "\ntext\n")
 	a.save(folder, 2, firstDelivery, "\ntext\n")
 	a.save("Work/Plans", 4, firstDelivery, "\ntext\n")
-	a.save("Unused", 5, firstDelivery, "\ntext\n") // the deletion of an empty folder needs no full push
+	a.save("Unused", 5, firstDelivery, "\ntext\n") // deleting an empty folder doesn't need a full push
 	a.mustSync(b)
 
 	a.save(folder, 3, firstDelivery, "\ntext\n")
@@ -257,10 +259,10 @@ func TestDovecotSyncReseedsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
 			}
 			b.expectVisible("1 "+folder, "3 "+folder, "4 Work/Plans")
 			if onA, onB := a.listState("ann"), b.listState("ann"); !slices.Equal(onA, onB) {
-				t.Errorf("the passive server has\n%q\ninstead of\n%q", onB, onA)
+				t.Errorf("the passive server has\n%q\nwant\n%q", onB, onA)
 			}
 
-			// A merge must not take the reseed for a deletion by the user.
+			// A merge must not mistake the reseed for a deletion by the user.
 			b.imap("SELECT "+folder, `STORE 1 +FLAGS \Seen`)
 			a.mustSync(b)
 			a.expectVisible("1 "+folder+` \Seen`, "3 "+folder, "4 Work/Plans")

@@ -63,7 +63,7 @@ func TestDovecotSyncDetectsEachChange(t *testing.T) {
 				}},
 				{"a passive server without its mail", func() { os.RemoveAll(b.home("ann")) }},
 			} {
-				// For some seconds after a delivery, the service asks Dovecot in any case.
+				// For a few seconds after a delivery, the service always queries Dovecot.
 				a.awaitDetection(func() {
 					_ = os.Chtimes(filepath.Join(a.home("ann"), "mailraft-used"), time.Time{}, time.Now().Add(-time.Hour))
 				})
@@ -211,33 +211,33 @@ func TestScale(t *testing.T) {
 			s.a.deliverByLMTP(s.users[0], "new")
 			began, before := time.Now(), s.readCPUTime()
 			_ = s.service.cmd.Process.Signal(syscall.SIGCONT)
-			time.Sleep(15 * time.Second) // it keeps asking for ten seconds after a delivery
+			time.Sleep(15 * time.Second) // it keeps polling for ten seconds after a delivery
 			s.a.awaitRest(s.users[0], began)
 			costs = append(costs, s.readCPUTime()-before-time.Duration(idle*float64(time.Since(began))).Round(time.Millisecond))
 		}
-		t.Logf("processor time for a new message: %v", costs)
+		t.Logf("CPU time per new message: %v", costs)
 	})
 	t.Run("many mailboxes", func(t *testing.T) {
 		s := startLargeSite(t, 100, 10)
 		s.cloneMailboxes(*scaleMailboxes)
-		t.Logf("processors when nothing changes: %.2f", s.measureLoad(time.Minute))
+		t.Logf("CPU cores used when idle: %.2f", s.measureLoad(time.Minute))
 		s.measureLag(5, time.Minute)
 
-		time.Sleep(20 * time.Second) // the service looks once more into each mailbox that it has changed
+		time.Sleep(20 * time.Second) // the service rechecks each mailbox that it has changed
 		s.service.kill()
 		restarted := time.Now()
 		s.a.deliverByLMTP(s.users[0], "new")
 		s.service = s.a.startService(s.command)
 		s.awaitReport("DB2", "b")
 		asked := slices.DeleteFunc(slices.Clone(s.users), func(user string) bool { return s.a.readCheckpoint(user).Through.Before(restarted) })
-		t.Logf("complete again %v after a restart; mailboxes asked: %d", time.Since(restarted).Round(time.Second), len(asked))
+		t.Logf("back in sync %v after a restart; mailboxes queried: %d", time.Since(restarted).Round(time.Second), len(asked))
 
 		s.awaitHealthyCopy("DB2", "b")
 		began := time.Now()
 		s.cli("database", "activate", "DB2", "--copy", "b")
-		t.Logf("planned switch: %v", time.Since(began).Round(time.Second))
+		t.Logf("switchover: %v", time.Since(began).Round(time.Second))
 		s.awaitReport("DB2", "a")
-		t.Logf("the old server is complete after %v", time.Since(began).Round(time.Second))
+		t.Logf("the old server was in sync after %v", time.Since(began).Round(time.Second))
 
 		s.cli("database", "resume-activation", "DB2")
 		s.b.kill()
@@ -253,7 +253,7 @@ func TestScale(t *testing.T) {
 			}
 			return err
 		})
-		t.Logf("users are back %v after a failure", time.Since(began).Round(time.Second))
+		t.Logf("users were back %v after a failure", time.Since(began).Round(time.Second))
 	})
 }
 
@@ -286,8 +286,8 @@ func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 		s.a.awaitRest(user, began)
 	}
 	cost := (s.readCPUTime() - before) / time.Duration(mailboxes)
-	t.Logf("first copy: %v, with %v of processor time for a mailbox", time.Since(began).Round(time.Second), cost.Round(time.Millisecond))
-	time.Sleep(10 * time.Second) // the last look into a mailbox may have written to its files
+	t.Logf("initial sync: %v, with %v of CPU time per mailbox", time.Since(began).Round(time.Second), cost.Round(time.Millisecond))
+	time.Sleep(10 * time.Second) // the last check of a mailbox may have written to its files
 	return s
 }
 
@@ -322,7 +322,7 @@ func (s *largeSite) cloneMailboxes(total int) {
 	began := time.Now()
 	s.service = s.a.startService(s.command)
 	s.awaitReport("DB2", "b")
-	s.t.Logf("a look into each of %d mailboxes: %v", total, time.Since(began).Round(time.Second))
+	s.t.Logf("checking all %d mailboxes: %v", total, time.Since(began).Round(time.Second))
 	time.Sleep(10 * time.Second)
 	s.awaitReport("DB2", "b")
 }
@@ -378,7 +378,7 @@ func (s *largeSite) measureLag(rate int, length time.Duration) {
 	}
 	users.Wait()
 	slices.Sort(lags)
-	s.t.Logf("lag of %d changes: median %v, 99 %% %v, at most %v; processors, with the users' sessions: %.2f", len(lags),
+	s.t.Logf("lag of %d changes: median %v, 99 %% %v, max %v; CPU cores used, including the users' sessions: %.2f", len(lags),
 		lags[len(lags)/2], lags[len(lags)*99/100], lags[len(lags)-1], float64(s.readCPUTime()-before)/float64(time.Since(began)))
 }
 
@@ -435,7 +435,7 @@ func readTreeTime(roots []int) (sum time.Duration) {
 	children, used := map[int][]int{}, map[int]time.Duration{}
 	paths, _ := filepath.Glob("/proc/[0-9]*/stat")
 	for _, path := range paths {
-		text, _ := os.ReadFile(path) // the process may have ended
+		text, _ := os.ReadFile(path) // the process may have exited
 		var numbers []int
 		for _, field := range bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) {
 			number, _ := strconv.Atoi(string(field))

@@ -63,10 +63,10 @@ func TestDovecotSyncResumesAnInitialSync(t *testing.T) {
 
 			b.expectReplica(a)
 			if kept := b.doveadm("", "search", "-u", "ann", "mailbox", "Mailraft//Removed/*"); kept != "" {
-				t.Errorf("the passive server keeps an unfinished copy:\n%s", kept)
+				t.Errorf("the passive server kept an unfinished copy:\n%s", kept)
 			}
 			if after := a.describeFolders(); after != before {
-				t.Errorf("the active folders have changed from\n%sto\n%s", before, after)
+				t.Errorf("the active folders changed from\n%sto\n%s", before, after)
 			}
 		})
 	}

@@ -79,11 +79,11 @@ func TestDovecotSelfTestDetectsAHookThatFailsSilently(t *testing.T) {
 			out, err := d.setUp()
 			_, refusal, _ := strings.Cut(out, "self-test ")
 			if err == nil || !strings.Contains(refusal, c.want) {
-				t.Fatalf("want a refusal with %q, got %v:\n%s", c.want, err, out[max(0, len(out)-600):])
+				t.Fatalf("want an error with %q, got %v:\n%s", c.want, err, out[max(0, len(out)-600):])
 			}
 			t.Log(refusal)
 			if after := d.runScript(listFiles); after != before {
-				t.Errorf("the refused setup has left changes:\n%s", after)
+				t.Errorf("the failed setup left changes behind:\n%s", after)
 			}
 
 			d.runScript(c.remedy)
@@ -111,7 +111,7 @@ func TestDovecotSelfTestDetectsThatRedirectsWouldFail(t *testing.T) {
 	}
 
 	if out, err := setUp(); err == nil || !strings.Contains(out, "enter "+d.dir+"/etc") {
-		t.Fatalf("want a refusal that names the directory, got %v:\n%s", err, out)
+		t.Fatalf("want an error that mentions the directory, got %v:\n%s", err, out)
 	}
 	d.runScript("chmod o+x etc")
 	if out, err := setUp(); err != nil || !strings.Contains(out, selfTestPassed) {
@@ -125,7 +125,7 @@ func TestDovecotSetupRefusesAPairWhoseHomeIsItsMaildir(t *testing.T) {
 	d := startForSelfTest(t, "", byVersion("mail_location = maildir:DIR/mail/%n:LAYOUT=fs\n",
 		"mail_path = DIR/mail/%{user}\nmailbox_list_layout = fs\n"), "")
 	if out, err := d.setUp(); err == nil || !strings.Contains(out, "move the mail into a subdirectory") {
-		t.Fatalf("want a refusal, got %v:\n%s", err, out)
+		t.Fatalf("want an error, got %v:\n%s", err, out)
 	}
 
 	d.editFile("dovecot.conf", byVersion("%n:", "%{user}\n"), byVersion("%n/Maildir:", "%{user}/Maildir\n"))
@@ -171,7 +171,8 @@ func TestDovecotSelfTestLeavesNoTrace(t *testing.T) {
 		"mdbox outside of the home": {settings: byVersion("mail_location = mdbox:DIR/mail/box/%u:INDEX=DIR/mail/index/%u:ALT=DIR/mail/alt/%u\n",
 			"mail_driver = mdbox\nmail_path = DIR/mail/box/%{user}\nmail_index_path = DIR/mail/index/%{user}\n")},
 		"location from the user database": {fields: byVersion("userdb_mail=maildir:DIR/mail/box", "userdb_mail_path=DIR/mail/box")},
-		// The home of nobody does not exist, so the rehearsal would fail if it went there.
+		// The user nobody has no home directory, so the self-test would fail if it
+		// tried to use it.
 		"home of a system user": {settings: byVersion("mail_location = maildir:~nobody/Maildir\n", "mail_path = ~nobody/Maildir\n")},
 		"location in a field of its own": {fields: "userdb_place=DIR/mail/box", settings: "namespace inbox {\n " +
 			byVersion("location = maildir:", "mail_path = ") + "%{userdb:place}\n}\n"},
@@ -195,16 +196,16 @@ func TestDovecotSelfTestLeavesNoTrace(t *testing.T) {
 			t.Parallel()
 			d := startForSelfTest(t, c.script, c.settings, c.fields)
 			command := []string{exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp)}
-			command = append(command, "--confirm", "Expunged,public") // otherwise the setup opens the mailbox of ann
+			command = append(command, "--confirm", "Expunged,public") // otherwise setup opens ann's mailbox
 			if !c.isSingle {
 				command = append(command, "--doveadm-port", portOfAddress(d.shippedDovecot.doveadm))
 			}
 
 			if out, err := d.command(command...).CombinedOutput(); err != nil || !strings.Contains(string(out), selfTestPassed) {
-				t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
+				t.Fatalf("setup did not run the self-test: %v\n%s", err, out[max(0, len(out)-600):])
 			}
 			if traces := d.runScript("find mail -mindepth 1; " + findSelfTestDir + "; grep -E 'rehearsal|self-test|Error' *.log || :"); traces != "" {
-				t.Errorf("the rehearsal has left:\n%s", traces)
+				t.Errorf("the self-test left behind:\n%s", traces)
 			}
 		})
 	}
@@ -221,7 +222,7 @@ func TestDovecotSelfTestIgnoresSystemAccountsWithoutMail(t *testing.T) {
 	d.restartFully()
 
 	if out, err := d.setUp(); err != nil || !strings.Contains(out, selfTestPassed) {
-		t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
+		t.Fatalf("setup did not run the self-test: %v\n%s", err, out[max(0, len(out)-600):])
 	}
 }
 
@@ -230,25 +231,25 @@ func TestDovecotSelfTestsWaitForEachOtherAndCleanUpAfterAKill(t *testing.T) {
 	d := startForSelfTest(t, "", "", "")
 	d.mustSetUp()
 
-	// The setup runs chown when it has created the mailbox.
+	// Setup runs chown after creating the mailbox.
 	d.runScript(`mkdir bin; printf '#!/bin/sh\n/bin/chown "$@"; kill -9 $PPID\n' >bin/chown; chmod 755 bin/chown`)
 	killed := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config())
 	killed.Env = append(os.Environ(), "PATH="+d.dir+"/bin:"+os.Getenv("PATH"))
 	if err := killed.Run(); err == nil || d.runScript(findSelfTestDir) == "" {
-		t.Fatalf("the setup was not killed during its rehearsal: %v", err)
+		t.Fatalf("setup was not killed during the self-test: %v", err)
 	}
 
 	var setups sync.WaitGroup
 	for range 2 {
 		setups.Go(func() {
 			if out, err := d.setUp(); err != nil || !strings.Contains(out, selfTestPassed) {
-				t.Errorf("the setup has not rehearsed: %v\n%s", err, out)
+				t.Errorf("setup did not run the self-test: %v\n%s", err, out)
 			}
 		})
 	}
 	setups.Wait()
 	if left := d.runScript(findSelfTestDir); left != "" {
-		t.Errorf("the rehearsals have left %s", left)
+		t.Errorf("the self-tests left %s behind", left)
 	}
 }
 
@@ -259,7 +260,7 @@ func TestDovecotSetupCanBeRerunAfterItsSettingsWereInUse(t *testing.T) {
 	d := startForSelfTest(t, "", "", "")
 	d.save("INBOX", 1, "", "\ntext\n")
 
-	// The rehearsal runs chown. This one waits for Ann, and then fails.
+	// The self-test runs chown. This wrapper waits for Ann, and then fails.
 	d.runScript(`mkdir bin; printf '#!/bin/sh\ncd %s; : >begun; until [ -e deleted ]; do sleep 0.1; done; exit 1\n' "$PWD" >bin/chown`)
 	d.runScript("chmod 755 bin/chown")
 	failing := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp))
@@ -270,25 +271,26 @@ func TestDovecotSetupCanBeRerunAfterItsSettingsWereInUse(t *testing.T) {
 		output <- out
 	}()
 
-	d.await("the rehearsal has begun", func() error { return os.Remove(d.dir + "/begun") })
+	d.await("the self-test has started", func() error { return os.Remove(d.dir + "/begun") })
 	d.awaitPort(d.lmtp)
 	d.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "EXPUNGE")
 	d.runScript(": >deleted")
 	if out := string(<-output); !strings.Contains(out, "users may see a folder named Expunged") {
-		t.Fatalf("the failed setup does not say what it has left:\n%s", out)
+		t.Fatalf("the failed setup did not say what it left behind:\n%s", out)
 	}
 	d.awaitClosedPort(d.lmtp)
 
-	// If the mail had come an hour after the failure, Ann would have filed it there herself.
+	// Mail that arrived an hour after the failure must have been filed there by Ann
+	// herself.
 	d.runScript(`marker=$(find . -name rolled-back); cp -p $marker time; touch -d '1 hour ago' $marker`)
 	if out, err := d.setUp(); err == nil || !strings.Contains(out, "ann already has mail in folder Expunged") {
-		t.Fatalf("want a refusal for later mail, got %v:\n%s", err, out)
+		t.Fatalf("want an error because of later mail, got %v:\n%s", err, out)
 	}
 	d.runScript(`touch -r time $(find . -name rolled-back)`)
 
 	d.mustSetUp()
 	if d.doveadm("", "search", "-u", "ann", "mailbox", "Expunged") == "" {
-		t.Error("the deleted message is no longer kept")
+		t.Error("the deleted message is no longer retained")
 	}
 }
 
@@ -298,11 +300,11 @@ func TestDovecotSetupAsksOnceToConfirmPublicFolders(t *testing.T) {
 	d.setUpSingle()
 
 	if out, err := d.setUpWithConfirm("Expunged"); err == nil || !strings.Contains(out, "add --confirm Expunged,public") {
-		t.Fatalf("want a refusal that names the consent, got %v:\n%s", err, out)
+		t.Fatalf("want an error that mentions the --confirm value, got %v:\n%s", err, out)
 	}
 	for _, consent := range []string{"Expunged,public", ""} {
 		if out, err := d.setUpWithConfirm(consent); err != nil {
-			t.Fatalf("with the consent %q: %v\n%s", consent, err, out)
+			t.Fatalf("with confirmation %q: %v\n%s", consent, err, out)
 		}
 	}
 }
@@ -315,6 +317,6 @@ func TestDovecotSetupReportsThatLMTPStripsTheDomain(t *testing.T) {
 	d.restartFully()
 
 	if out, err := d.setUp(); err == nil || !strings.Contains(out, "remove auth_username_format") {
-		t.Fatalf("want a refusal that names the setting, got %v:\n%s", err, out[max(0, len(out)-600):])
+		t.Fatalf("want an error that mentions the setting, got %v:\n%s", err, out[max(0, len(out)-600):])
 	}
 }

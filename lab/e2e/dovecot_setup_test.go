@@ -151,10 +151,10 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 	_, port, _ := net.SplitHostPort(d.sync)
 	before := d.readSettings()
 	if out := d.mustSetUp("--dry-run", "--doveadm-port", port); !strings.Contains(out, "+!include_try") || d.readSettings() != before {
-		t.Fatalf("the dry run has changed the settings, or does not show the change:\n%s", out)
+		t.Fatalf("the dry run changed the settings, or did not show the change:\n%s", out)
 	}
 	if out := d.mustSetUp("--doveadm-port", port); strings.Contains(out, "their-own-long-secret") {
-		t.Errorf("the password is printed:\n%s", out)
+		t.Errorf("the output contains the password:\n%s", out)
 	}
 	for _, c := range []struct{ protocol, name, want string }{
 		{"doveadm", "doveadm_password", "their-own-long-secret"},
@@ -178,7 +178,7 @@ func TestDovecotSetupKeepsOwnSettings(t *testing.T) {
 		}
 	}
 	if out := d.mustSetUp(); !strings.Contains(out, "0 files to change") {
-		t.Errorf("a second run without flags changes something:\n%s", out)
+		t.Errorf("a second run without flags made changes:\n%s", out)
 	}
 }
 
@@ -189,7 +189,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 		t.Helper()
 		before := d.readSettings()
 		if out, err := d.setUp("", flags...); err == nil || !strings.Contains(out, want) || d.readSettings() != before {
-			t.Errorf("setup %v: %v; want a refusal with %q and no change:\n%s", flags, err, want, out)
+			t.Errorf("setup %v: %v; want an error with %q and no changes:\n%s", flags, err, want, out)
 		}
 	}
 	_, imap, _ := net.SplitHostPort(d.imap)
@@ -205,7 +205,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 		"is incompatible with ACLs": "mail_full_filesystem_access = yes\n",
 	}
 	writeText(t, d.dir+"/etc/local.conf", strings.Join(slices.Sorted(maps.Values(failures)), ""), 0o644)
-	for want := range failures { // each run has all failures
+	for want := range failures { // each run reports all failures
 		checkRefusal(want, "--doveadm-port", port)
 	}
 	writeText(t, d.dir+"/etc/local.conf", "", 0o644)
@@ -218,7 +218,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	writeText(t, d.dir+"/etc/local.conf", "plugin {\n sieve_extensions = fileinto\n}\n", 0o644) // the script cannot be compiled
 	checkRefusal("files were restored", "--confirm", "Expunged")
 	if files := runCommand(t, "find", d.dir+"/mailraft", "-type", "f"); files != "" {
-		t.Errorf("files are left: %q", files)
+		t.Errorf("leftover files: %q", files)
 	}
 }
 
@@ -233,7 +233,7 @@ func TestDovecotSetupAcceptsConvertedMbox(t *testing.T) {
 	writeText(t, d.dir+"/etc/local.conf", namespace+"mail_location = maildir:~/Maildir\n", 0o644)
 	d.mustSetUp("--doveadm-port", portOfAddress(d.sync))
 	if d.doveadm("search", "-u", "ann", "mailbox", "INBOX", "subject", "mbox") == "" {
-		t.Error("the converted mailbox lacks the message")
+		t.Error("the message is missing from the converted mailbox")
 	}
 }
 
@@ -244,12 +244,12 @@ func TestDovecotSetupSharesTheSecret(t *testing.T) {
 	words := strings.Fields(second.mustSetUp("--doveadm-port", port))
 	secret := words[len(words)-1]
 	if info, err := os.Stat(second.dir + "/mailraft/secret.conf"); err != nil || info.Mode() != 0o600 {
-		t.Fatalf("the file with the secret: %v, %v", info, err)
+		t.Fatalf("secret file: %v, %v", info, err)
 	}
 	second.stop()
 	second.start() // writes dovecot.conf without our line, as an upgrade of Dovecot may
 	if out := second.mustSetUp(); !strings.HasSuffix(out, secret+"\n") {
-		t.Errorf("the secret has changed:\n%s", out)
+		t.Errorf("the secret changed:\n%s", out)
 	}
 
 	service := exec.CommandContext(t.Context(), exe, "host", "serve", "--dovecot-config", second.dir+"/dovecot.conf")
@@ -271,7 +271,7 @@ func TestDovecotSetupSharesTheSecret(t *testing.T) {
 		t.Fatalf("with the right secret, the token is not read:\n%s", out)
 	}
 	if first.readSettings() != before {
-		t.Error("a setup that has failed has changed the settings")
+		t.Error("a failed setup changed the settings")
 	}
 }
 

@@ -54,19 +54,20 @@ func TestDovecotDoesNotMistakeASharedMessageForADuplicate(t *testing.T) {
 			a.mustSync(b)
 			site.shareOn(b)
 
-			// The check by IMAP.
+			// The IMAP check.
 			if found := a.listByIMAP(); !slices.Equal(found, []mail.ID{sharedID(4)}) {
-				t.Errorf("IMAP finds %v in the mailbox, want only %v", found, sharedID(4))
+				t.Errorf("IMAP found %v in the mailbox, want only %v", found, sharedID(4))
 			}
 
-			// The check in Sieve. Server b has taken over, and Ann has lacked three messages there.
+			// The Sieve check. Server b has taken over, and three of Ann's messages are
+			// missing there.
 			for n := 1; n <= 4; n++ {
 				b.deliverStamped("ann", n, 2)
 			}
 			want := []string{"1 INBOX", "2 INBOX", "3 INBOX", "4 INBOX"}
 			site.expectOwn(b, "ann", want...)
 
-			// The service, after server a has returned.
+			// The replication service, after server a has returned.
 			for range 2 {
 				b.mustSync(a)
 			}
@@ -88,7 +89,7 @@ func TestDovecotSyncReportsAMailboxWithAnExtraNamespace(t *testing.T) {
 	a.save("Old.2020", 1, firstDelivery, "\ntext\n")
 
 	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "folder Old.2020 is outside") {
-		t.Errorf("the folder is not named: %v\n%s", err, out)
+		t.Errorf("the output doesn't mention the folder: %v\n%s", err, out)
 	}
 }
 
@@ -102,7 +103,7 @@ func (s sharingSite) start(t *testing.T) syncPeer {
 	writeText(t, filepath.Join(d.dir, "acl"), "Public/* anyone lrwstipk\nPublic anyone lrk\n* user=mailraft lr\n", 0o644)
 	d.mustSetUp() // adds its rules to that file
 
-	if s.isHidden { // the setup would refuse this
+	if s.isHidden { // setup would reject this
 		d.addSettings("namespace shared {\n hidden = yes\n}\nnamespace public {\n hidden = yes\n}\nnamespace virtual {\n hidden = yes\n}\n")
 	}
 
@@ -128,7 +129,7 @@ func (s sharingSite) share(d syncPeer) {
 // virtual folder.
 func (s sharingSite) shareOn(d syncPeer) {
 	d.t.Helper()
-	if d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "bob", "Public/News").Run() == nil { // no service copies it
+	if d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "bob", "Public/News").Run() == nil { // it isn't replicated
 		d.doveadm(sharedMessage(3, 1), "save", "-u", "bob", "-m", "Public/News")
 	}
 	for _, folder := range []string{"INBOX", s.prefix + "Team"} {

@@ -42,7 +42,7 @@ func TestDovecotRunsNothingThatLeaksToAShellUser(t *testing.T) {
 			} {
 				d.run(d.hook(), "release", "ann")
 				if loot := d.stealDuring(use, uid); len(loot) > 0 {
-					t.Errorf("during %s, Ann can take %q", name, loot)
+					t.Errorf("during %s, Ann can steal %q", name, loot)
 				}
 			}
 		})
@@ -68,16 +68,16 @@ func TestDovecotRunsNothingAsRootForAServiceAccount(t *testing.T) {
 			d := startLoginSite(t, "service imap {\nuser = nobody\n"+site.settings+"}\n", "userdb_remark=none")
 			d.setUpAndRestart()
 
-			// With these variables, each program leaves a file.
+			// These variables make each program create a file.
 			traces := d.dir + "/traces"
 			runCommand(t, "install", "-d", "-m", "777", traces)
 			d.editFile("users", "userdb_remark=none", "userdb_ld_debug=libs userdb_ld_debug_output="+traces+"/pid")
 
 			if reply := (lockedSite{}).try(d, "ann", "CREATE Old", "RENAME Old Expunged")[1]; site.isLocked && isOK(reply) {
-				t.Error("the hook has not created the folder")
+				t.Error("the hook did not create the folder")
 			}
 			if owners := d.run("find", traces, "-type", "f", "-printf", "%u "); owners == "" || strings.Contains(owners, "root") {
-				t.Errorf("the fields have reached programs of the users %q", owners)
+				t.Errorf("the fields reached programs running as %q", owners)
 			}
 		})
 	}

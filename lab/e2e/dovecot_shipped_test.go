@@ -93,7 +93,7 @@ func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *s
 func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shippedDovecot {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("the synchronization of mailboxes requires root")
+		t.Skip("mailbox replication requires root")
 	}
 	dir, err := os.MkdirTemp("", "dovecot-") // short, because it will contain Unix sockets
 	if err != nil {
@@ -239,7 +239,8 @@ func (d *shippedDovecot) run(words ...string) string {
 func (d *shippedDovecot) launch() {
 	d.t.Helper()
 
-	// A Dovecot that is killed while it starts can leave this lock. The next one opens its ports, but answers only ten seconds later.
+	// If Dovecot is killed during startup, it can leave this lock behind. The next
+	// instance then opens its ports, but doesn't respond for ten seconds.
 	_ = os.Remove(filepath.Join(d.dir, "run", "instances.lock"))
 
 	d.cmd = d.command("dovecot", "-F", "-c", d.config())
@@ -269,7 +270,7 @@ func (d *shippedDovecot) serveHost() {
 
 // kill kills Dovecot, the host service and their children.
 func (d *shippedDovecot) kill() {
-	_ = d.cmd.Cancel() // fails if it has ended
+	_ = d.cmd.Cancel() // fails if it has already exited
 	_ = d.cmd.Wait()
 	if d.host != nil {
 		_ = d.host.Wait()
@@ -333,7 +334,7 @@ func (d *shippedDovecot) cleanUp() {
 	}
 	if d.t.Failed() {
 		log, _ := os.ReadFile(filepath.Join(d.dir, "errors.log"))
-		d.t.Logf("errors of the Dovecot in %s:\n%s", d.dir, bytes.TrimSpace(log[max(0, len(log)-4000):]))
+		d.t.Logf("Dovecot errors in %s:\n%s", d.dir, bytes.TrimSpace(log[max(0, len(log)-4000):]))
 		return
 	}
 	os.RemoveAll(d.dir)
@@ -366,7 +367,7 @@ func (d *shippedDovecot) startService(command []string) *syncService {
 	d.t.Cleanup(func() {
 		s.kill()
 		if text := s.readLog(); d.t.Failed() {
-			d.t.Logf("warnings of the service:\n%s", strings.Join(lastOf(warningLine.FindAllString(text, -1), 12), "\n"))
+			d.t.Logf("service warnings:\n%s", strings.Join(lastOf(warningLine.FindAllString(text, -1), 12), "\n"))
 		}
 	})
 	return s

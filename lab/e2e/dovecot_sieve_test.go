@@ -32,16 +32,16 @@ func TestDovecotRunsOurScriptBeforeSiteScripts(t *testing.T) {
 	a.deliverStamped("ann", 1, 1)
 	a.deliverStamped("ann", 1, 2)
 	if uids := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "Junk"); uids != "uid=131072\n" {
-		t.Errorf("Junk has %q, want one message with a raised UID", uids)
+		t.Errorf("Junk has %q, want one message with a bumped UID", uids)
 	}
 
 	a.deliverStamped("ann", 2, 1)
 	a.deliverStamped("ann", 3, 1)
 	if subjects := a.doveadm("", "-f", "flow", "fetch", "-u", "ann", "hdr.subject", "mailbox", "INBOX"); subjects != "hdr.subject=3\n" {
-		t.Errorf("INBOX has %q, want only the message that no script of the site has filed or discarded", subjects)
+		t.Errorf("INBOX has %q, want only the message that the site's scripts didn't file or discard", subjects)
 	}
 
-	// The way back removes our line. The site then needs an LMTP of its own.
+	// Uninstalling removes our line, so the site needs its own LMTP listener.
 	text, _ := os.ReadFile(a.config())
 	own, _, _ := strings.Cut(string(text), "!include_try mailraft/")
 	lmtp := "protocols = lmtp\nprotocol lmtp {\n mail_plugins = sieve\n}\n" +
@@ -112,7 +112,7 @@ func TestDovecotRunsSendmailWithoutAccessToTheSecret(t *testing.T) {
 
 	sent := d.runScript("cat mail/sent")
 	if !strings.HasPrefix(sent, "--own ") || !strings.Contains(sent, "Subject: 1") {
-		t.Errorf("the site's sendmail lacks its option or the message:\n%s", sent)
+		t.Errorf("the site's sendmail did not get its option or the message:\n%s", sent)
 	}
 	if *dovecot24Tree == "" && strings.Contains(sent, "socket:") {
 		t.Errorf("sendmail has sockets:\n%s", sent)
@@ -133,7 +133,7 @@ func TestDovecotLeavesTheRulesOfLocalDeliveriesAlone(t *testing.T) {
 	}
 
 	if d.doveadm("", "search", "-u", "bob", "mailbox", "Filed") == "" {
-		t.Error("the user's rule has not run")
+		t.Error("the user's rule did not run")
 	}
 }
 
@@ -168,13 +168,13 @@ func TestDovecotGivesRulesTheProgramsThatTheyHadBefore(t *testing.T) {
 			a.deliverStamped("bob", 1, 1)
 
 			if _, err := os.Stat(results + "/approved"); (err == nil) != c.hasPlugin {
-				t.Errorf("the approved program has run: %t, want %t", err == nil, c.hasPlugin)
+				t.Errorf("the approved program ran: %t, want %t", err == nil, c.hasPlugin)
 			}
 			if _, err := os.Stat(results + "/forbidden"); err == nil {
-				t.Error("the rule has run a shell")
+				t.Error("the rule ran a shell")
 			}
 			if marker, _ := os.ReadFile(a.home("bob") + "/mailraft-used"); !strings.HasPrefix(string(marker), "2 ") {
-				t.Errorf("the marker is %q, want the block that the service has announced", marker)
+				t.Errorf("the marker is %q, want the block that the service announced", marker)
 			}
 
 			a.deliverStamped("ann", 1, 1)
@@ -204,14 +204,14 @@ func tryAllPrograms(extension, results string) string {
 func TestDovecotFindsAStampThatTheSearchIndexLeavesOut(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree == "" {
-		t.Skip("needs the search index flatcurve, which comes with Dovecot 2.4")
+		t.Skip("requires the flatcurve search index, which comes with Dovecot 2.4")
 	}
 	const index = "mail_plugins = fts fts_flatcurve\nfts flatcurve {\n}\nlanguage en {\n default = yes\n}\nlanguage_tokenizers = generic\n"
 	d := startSyncPeer(t, dovecotSite{settings: index + "fts_search_add_missing = yes\nfts_header_excludes {\n X-* = yes\n}\n"})
 	d.deliverStamped("ann", 1, 1)
 	d.doveadm("", "index", "-u", "ann", "INBOX")
 	if d.doveadm("", "search", "-u", "ann", "header", "X-Mailraft-Id", sharedID(1).String()) != "" {
-		t.Fatal("the index has not left the field out")
+		t.Fatal("the index did not omit the field")
 	}
 
 	d.deliverStamped("ann", 1, 2)

@@ -37,12 +37,12 @@ func TestDovecotSyncNeedsAboutAsMuchDiskOnThePassiveServer(t *testing.T) {
 					a.imap(commands...)
 					a.mustSync(b)
 					if strings.HasPrefix(commands[1], "COPY") {
-						continue // the user has the mail twice, and so has the passive server
+						continue // the user has the mail twice, and so does the passive server
 					}
 
 					a.mustSync(b)
 					if onA, onB := a.measureHome(), b.measureHome(); onB*10 > onA*12 {
-						t.Errorf("after %q, the passive server needs %d kB, and the active one %d kB", commands, onB, onA)
+						t.Errorf("after %q, the passive server uses %d kB, and the active one %d kB", commands, onB, onA)
 					}
 				}
 

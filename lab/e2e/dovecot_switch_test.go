@@ -41,13 +41,13 @@ func TestDovecotSwitchDoesNotResubmitComparedMail(t *testing.T) {
 	s := startSwitchSite(t, dovecotSite{})
 	s.send("new", annAddress, "BOB+x@example.org")
 	s.send("alias", "info@alias.example")
-	for _, user := range []string{annAddress, bobAddress} { // causes a comparison, however long the deliveries have taken
+	for _, user := range []string{annAddress, bobAddress} { // triggers a comparison, however long the deliveries took
 		s.a.runIMAP(user, "CREATE Work")
 	}
 
 	for _, name := range []string{"b", "a"} {
 		if sent := s.switchTo(name); sent != 1 {
-			t.Errorf("the switch to %s has sent %d deliveries again, want only that to the unlisted alias", name, sent)
+			t.Errorf("the switchover to %s resubmitted %d deliveries, want only the one to the unlisted alias", name, sent)
 		}
 	}
 	s.expectSubjects(s.b, annAddress, "alias", "new", "old")
@@ -67,19 +67,20 @@ func TestDovecotSwitchSkipsUIDBumpForIdenticalMailbox(t *testing.T) {
 		_, err := os.Stat(s.b.dir + "/run/mailraft/waivers")
 		return err
 	})
-	s.service.kill() // so that no comparison comes between the following steps
+	s.service.kill() // so that no comparison runs between the next steps
 
 	s.b.runIMAP(annAddress, "APPEND INBOX {15+}\r\nSubject: on-b\r\n")
 	if got := s.b.readUIDNext(annAddress); got != ann+1 {
-		t.Errorf("the equal mailbox has gone from UIDNEXT %d to %d", ann, got)
+		t.Errorf("UIDNEXT of the unchanged mailbox went from %d to %d", ann, got)
 	}
 
 	s.b.doveadm("Subject: saved\n\n", "save", "-u", bobAddress)
 	if s.b.runIMAP(bobAddress); s.b.readUIDNext(bobAddress) < bob+1<<15 {
-		t.Error("a mailbox that has changed since the switch was not raised")
+		t.Error("the UIDs of a mailbox that changed after the switchover were not bumped")
 	}
 
-	// No hook runs for doveadm, so this message gets the UID that the user knows for the other one.
+	// doveadm doesn't run the hook, so this message gets the UID that the user has
+	// seen for the other one.
 	s.a.doveadm("Subject: on-a\n\n", "save", "-u", annAddress)
 	s.service = s.a.startService(s.command)
 	s.switchTo("a")
@@ -87,7 +88,7 @@ func TestDovecotSwitchSkipsUIDBumpForIdenticalMailbox(t *testing.T) {
 	s.expectSubjects(s.a, annAddress, "new", "old", "on-a", "on-b")
 	found := s.a.doveadm("", "fetch", "-u", annAddress, "hdr.subject", "mailbox", "INBOX", "uid", fmt.Sprint(ann))
 	if strings.Contains(found, "on-a") {
-		t.Errorf("the UID %d names a second message", ann)
+		t.Errorf("UID %d was reused for another message", ann)
 	}
 }
 
@@ -134,10 +135,10 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 			}
 			s.send("locked", annAddress)
 
-			// A comparison that does not wait for the lock gets the time to end the switch.
+			// Give a comparison that ignores the lock enough time to finish the switchover.
 			defer time.AfterFunc(15*time.Second, unlock).Stop()
 			if sent := s.switchTo("b"); c.site.settings != "" && sent != 3 {
-				t.Errorf("%d of 3 deliveries were sent again, although no comparison is a proof", sent)
+				t.Errorf("%d of 3 deliveries were resubmitted, although no comparison proved that they were replicated", sent)
 			}
 			s.expectSubjects(s.b, annAddress, "locked", "old", "old")
 		})
@@ -166,7 +167,8 @@ func (s *exceptionSite) fileIntoWork() string {
 	s.a.runIMAP(annAddress, "CREATE Work", "SELECT INBOX", "COPY 1 Work", "SELECT Work")
 	writeText(s.t, s.a.home(annAddress)+"/.dovecot.sieve", `require "fileinto"; fileinto "Work";`, 0o644)
 
-	// Dovecot takes a directory for changed until it has read it more than a second after the last change.
+	// Dovecot treats a directory as changed until it has read it more than a second
+	// after the last change.
 	folder := s.a.home(annAddress) + "/Maildir/.Work"
 	s.a.run("touch", "-d", "1 minute ago", folder+"/cur", folder+"/new")
 	s.a.runIMAP(annAddress, "SELECT Work")

@@ -38,7 +38,8 @@ func TestDovecotSyncRemovesDuplicates(t *testing.T) {
 			forged := fmt.Sprintf("X-Mailraft-Id: %024d; %s", 7, secondDelivery)
 			b.doveadm(fmt.Sprintf("Return-Path: <\"%s\"@example.org>\nReceived: from x (<\" with ESMTP id %024d \"@example.org>)\n"+
 				"X-Mailraft-Id: %024d; %s\n%s\nSubject: 7\n\ntext\n", forged, 7, 8, secondDelivery, forged), "save", "-u", "ann")
-			// A public folder is not the user's, so its copy is no duplicate.
+			// A public folder doesn't belong to the user, so the copy there isn't a
+			// duplicate.
 			a.save("Public.Team", 9, firstDelivery, "\ntext\n")
 			b.save("INBOX", 9, secondDelivery, "\ntext\n")
 
@@ -47,7 +48,7 @@ func TestDovecotSyncRemovesDuplicates(t *testing.T) {
 				here, there = b, a
 			}
 			there.markUsed()
-			for range 2 { // the second run must not take the duplicates in Expunged for deletions
+			for range 2 { // the second run must not mistake the duplicates in Expunged for deletions
 				here.mustSync(there)
 				want := []string{`1 INBOX \Answered`, "2 Old", "5 New", "6 INBOX", "6 INBOX", "7 INBOX", "7 INBOX", "9 INBOX"}
 				a.expectVisible(want...)
@@ -115,7 +116,7 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 			a.doveadm("", "expunge", "-u", "ann", "mailbox", "Expunged", "all")
 		}},
 		"passive loses a file, and its user has deleted new mail": {want: all, damage: func(_, b syncPeer) {
-			b.imap() // raises the UIDs, as a delivery would
+			b.imap() // bumps the UIDs, as a delivery would
 			b.save("INBOX", 9, "", "\ntext\n")
 			b.imap("SELECT INBOX", `STORE 3 +FLAGS \Deleted`, "CLOSE")
 			b.loseFile("ann", "2")
@@ -207,8 +208,8 @@ func TestDovecotSyncRecoversMailBeyondTheQuota(t *testing.T) {
 		d.expectVisible("1 INBOX", "2 INBOX", "3 INBOX", "4 INBOX")
 		var usedKB int
 		_, usage, _ := strings.Cut(d.doveadm("", "-f", "tab", "quota", "get", "-u", "ann"), "STORAGE")
-		if fmt.Sscan(usage, &usedKB); usedKB/27 != 4 { // only Dovecot 2.4 counts two bytes for the end of a line
-			t.Errorf("the quota counts %d kB, want four messages of 27 to 30", usedKB)
+		if fmt.Sscan(usage, &usedKB); usedKB/27 != 4 { // only Dovecot 2.4 counts a line ending as two bytes
+			t.Errorf("quota usage is %d kB, want four messages of 27 to 30 kB", usedKB)
 		}
 	}
 }
@@ -237,7 +238,7 @@ func TestDovecotSyncLimitsDeletedMail(t *testing.T) {
 	for _, d := range []syncPeer{a, b} {
 		kept := d.readTable("fetch", "-u", "ann", "hdr.subject", "mailbox", "Mailraft//Removed/mail")
 		if !slices.Equal(kept, []string{"13", "14", "15"}) {
-			t.Errorf("the hidden folder has %q, want the last three messages that doveadm has removed", kept)
+			t.Errorf("the hidden folder has %q, want the last three messages that doveadm removed", kept)
 		}
 	}
 }
@@ -264,7 +265,7 @@ func TestDovecotSyncWithOtherSettings(t *testing.T) {
 	a.mustSync(b)
 	b.expectVisible("1 INBOX.Old", "2 INBOX.Old")
 	if uid := b.doveadm("", "-f", "flow", "fetch", "-u", "ann", "uid", "mailbox", "INBOX.Old", "subject", "1"); uid != "uid=131072\n" {
-		t.Errorf("the first login has not raised the folder: %s", uid)
+		t.Errorf("the first login did not bump the folder's UIDs: %s", uid)
 	}
 }
 
@@ -282,7 +283,7 @@ func TestDovecotBumpsUIDsAgainAfterAMerge(t *testing.T) {
 	}
 	readNext := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "uidnext", "INBOX") }
 	if b.imap("SELECT INBOX"); readNext(a) == readNext(b) {
-		t.Errorf("both servers would give out %s", readNext(a))
+		t.Errorf("both servers would assign %s", readNext(a))
 	}
 }
 
@@ -326,10 +327,10 @@ func TestDovecotSyncSkipsNonFolders(t *testing.T) {
 	a.mustSync(b)
 	b.expectVisible("2 Work.Sub")
 
-	// The script that raises the UIDs lists the folders too.
+	// The UID bump also lists the folders.
 	b.imap()
 	if marker, _ := os.ReadFile(filepath.Join(b.home("ann"), "mailraft-used")); !strings.Contains(string(marker), "done") {
-		t.Errorf("the UIDs were not raised: the marker is %q", marker)
+		t.Errorf("the UIDs were not bumped: the marker is %q", marker)
 	}
 }
 
@@ -356,7 +357,7 @@ func TestDovecotReportsFailedUIDBump(t *testing.T) {
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.imap("SELECT INBOX")
 	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "has not bumped its UIDs") {
-		t.Errorf("the mailbox is not named: %v\n%s", err, out)
+		t.Errorf("the output doesn't mention the mailbox: %v\n%s", err, out)
 	}
 	b.expectVisible("1 INBOX")
 	repair()
@@ -392,7 +393,7 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 			return
 		}
 	}
-	t.Error("the service never ends")
+	t.Error("the service never finished")
 }
 
 // Mail resubmitted without a duplicate check ends up on the same server as the

@@ -27,7 +27,7 @@ func TestDovecot(t *testing.T) {
 	s.Run(b.ctx)
 	b.auditIn(s.Ledger, d.mailDir())
 	d.stop()
-	s.Run(b.ctx) // accepted while Dovecot is away
+	s.Run(b.ctx) // accepted while Dovecot is down
 	d.start()
 	b.auditIn(s.Ledger, d.mailDir())
 }

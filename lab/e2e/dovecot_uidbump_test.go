@@ -80,7 +80,7 @@ func (d syncPeer) countSlowBumps() int {
 // that matches pattern.
 func (d syncPeer) expectBlock(pattern string, want int) {
 	d.t.Helper()
-	out, _ := d.command("doveadm", "-c", d.config(), "mailbox", "status", "-u", "ann", "uidnext", pattern).Output() // Work is no folder
+	out, _ := d.command("doveadm", "-c", d.config(), "mailbox", "status", "-u", "ann", "uidnext", pattern).Output() // Work isn't a folder
 	rows := regexp.MustCompile(`.* uidnext=(\d+)`).FindAllStringSubmatch(string(out), -1)
 	if len(rows) == 0 {
 		d.t.Errorf("no folder matches %s", pattern)
@@ -134,12 +134,12 @@ func TestDovecotBumpsAllFoldersAtLoginOverTheSocket(t *testing.T) {
 		logins.Wait()
 		d.expectBlock("*", 4)
 
-		// A folder that has reached its block goes to the next one of this server.
+		// A folder that has already reached its block moves to this server's next one.
 		d.run(d.hook(), "release", "ann")
 		d.imap()
 		d.expectBlock("*", 6)
 		if count := d.countSlowBumps(); count > 0 {
-			t.Errorf("%s: %d folders were raised by a program of their own", format, count)
+			t.Errorf("%s: %d folders were bumped by a separate process", format, count)
 		}
 	}
 }
@@ -157,10 +157,10 @@ func TestDovecotAbortsASlowUIDBumpAndResumesAtTheNextLogin(t *testing.T) {
 	d := startBumpSite(t, "maildir", 3)
 	undo := d.bumpSlowly(`[ "$(wc -l <slow)" -le 3 ] || exec sleep 100`)
 	if err := <-d.beginLogin(); err == nil {
-		t.Error("a login has succeeded before all folders were raised")
+		t.Error("a login succeeded before all folders were bumped")
 	}
 
-	// A second raise of the first folders would take them to the block 6.
+	// Bumping the first folders again would move them to block 6.
 	undo()
 	d.imap()
 	d.expectBlock("*", 4)
@@ -254,16 +254,16 @@ func TestDovecotRespondsToSieveOnlyForTheMailboxOwner(t *testing.T) {
 	const ann, stranger = 65534, 4711
 	for _, question := range [][]string{{"deliver", "1"}, {"has-message", mail.NewID(mail.At(time.Now()), 1, 1).String()}} {
 		if ask(stranger, key, question...) == nil {
-			t.Errorf("a stranger has got an answer to %s", question)
+			t.Errorf("an unauthorized user got a response to %s", question)
 		}
 		if ask(ann, "guessed", question...) == nil {
-			t.Errorf("a rule of Ann has got an answer to %s", question)
+			t.Errorf("Ann's rule got a response to %s", question)
 		}
 	}
 	d.expectBlock("*", 0)
 
 	if err := ask(ann, key, "deliver", "60000"); err != nil {
-		t.Errorf("the owner gets no answer: %v", err)
+		t.Errorf("the owner got no response: %v", err)
 	}
 	d.expectBlock("*", 4) // not the block of the forged activation
 }
@@ -310,7 +310,7 @@ func TestDovecotDeniesLocalAccountsAccessToTheHookSocket(t *testing.T) {
 	client := exec.Command("perl", "-MIO::Socket::UNIX", "-e", `IO::Socket::UNIX->new(shift) or die $!`, d.dir+"/run/empty/mailraft-hook")
 	client.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 4711, Gid: 4711}}
 	if out, _ := client.CombinedOutput(); !strings.Contains(string(out), "Permission denied") {
-		t.Errorf("want a refusal, got %q", out)
+		t.Errorf("want an error, got %q", out)
 	}
 }
 
@@ -321,7 +321,7 @@ func TestDovecotDoesNotBumpUIDsOnAClosedServer(t *testing.T) {
 	d := startBumpSite(t, "maildir", 1)
 	d.run(d.hook(), "announce", "4", "600")
 	if err := <-d.beginLogin(); err == nil {
-		t.Error("the closed server has accepted a login")
+		t.Error("the closed server accepted a login")
 	}
 	d.expectBlock("*", 0)
 }
@@ -331,7 +331,7 @@ func TestDovecotRejectsALoginIfTheRoleFileIsCorrupt(t *testing.T) {
 	d := startBumpSite(t, "maildir", 1)
 	writeText(t, d.dir+"/run/mailraft/role", "", 0o644)
 	if err := <-d.beginLogin(); err == nil {
-		t.Error("a server that may be closed has accepted a login")
+		t.Error("a server that may be closed accepted a login")
 	}
 }
 
@@ -350,7 +350,7 @@ func TestDovecotWaitsForInFlightLoginsBeforeClosing(t *testing.T) {
 	var closing sync.WaitGroup
 	closing.Go(func() { d.run(d.hook(), "announce", "4", "600") })
 	if err := <-result; err != nil {
-		t.Errorf("the login has failed: %v", err)
+		t.Errorf("login failed: %v", err)
 	}
 	writeText(t, d.dir+"/done", "", 0o644)
 	closing.Wait()
@@ -368,10 +368,10 @@ func TestDovecotRejectsALoginThatStalledInTheSitesScript(t *testing.T) {
 
 	result := d.beginLogin()
 	d.await("the login waits", func() error { return os.Remove(d.dir + "/signs/waiting") })
-	d.run(d.hook(), "announce", "6", "0") // the switch is over, and the server is passive
+	d.run(d.hook(), "announce", "6", "0") // the switchover is done, and the server is passive
 	d.runScript(": >signs/go")
 	if err := <-result; err == nil {
-		t.Error("the former server has given the login a session")
+		t.Error("the formerly active server gave the login a session")
 	}
 	d.imap("SELECT INBOX")
 }
@@ -409,7 +409,7 @@ func TestDovecotAllowsANonRootLoginBeforeTheRoleIsKnown(t *testing.T) {
 
 	out, _ := d.sync(d, "", "--database", "DB1", "--copy", "a", "--peer-copy", "b", "--socket", d.dir+"/missing")
 	if names := d.runScript("ls run/mailraft"); names != "mailboxes\n" {
-		t.Fatalf("the service has left %q, and printed:\n%s", names, out)
+		t.Fatalf("the service left %q, and printed:\n%s", names, out)
 	}
 	d.imap("SELECT INBOX")
 }

@@ -25,11 +25,11 @@ func TestDovecotWireShowsNeitherMailNorSecret(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	tap := startWireTap(t, b)
-	const line, lines = "confidential text\n", 200_000 // more than the window of a channel
+	const line, lines = "confidential text\n", 200_000 // larger than an SSH channel's window
 	body := "\n" + strings.Repeat(line, lines)
 	a.save("INBOX", 1, firstDelivery, body)
 	a.run(tap.syncCommand(a)...)
-	a.save("INBOX", 2, firstDelivery, body) // this push is short, and uses a kept connection
+	a.save("INBOX", 2, firstDelivery, body) // this push is short, and reuses a connection
 	a.run(tap.syncCommand(a)...)
 	b.expectVisible("1 INBOX", "2 INBOX")
 	b.save("Sent", 3, "", body)
@@ -38,7 +38,7 @@ func TestDovecotWireShowsNeitherMailNorSecret(t *testing.T) {
 	a.expectVisible("1 INBOX", "2 INBOX", "3 Sent")
 
 	if size := len(tap.read()); size < 3*len(body) {
-		t.Errorf("only %d bytes have passed the tap, so some mail has taken another way", size)
+		t.Errorf("only %d bytes passed through the tap, so some mail must have bypassed it", size)
 	}
 	tap.expectUnreadable(t, "confidential", "X-Mailraft-Id", "mailbox status")
 }
@@ -49,7 +49,7 @@ func TestDovecotWireRejectsAServerWithTheWrongSecret(t *testing.T) {
 	tap := startWireTap(t, impostor)
 	a.save("INBOX", 1, firstDelivery, "\nconfidential text\n")
 	if out, err := a.command(tap.syncCommand(a)...).CombinedOutput(); !strings.Contains(string(out), "shared secret mismatch") {
-		t.Errorf("want a refusal, got %v:\n%s", err, out)
+		t.Errorf("want an error, got %v:\n%s", err, out)
 	}
 	impostor.expectVisible()
 	tap.expectUnreadable(t, "confidential")
@@ -161,6 +161,6 @@ func TestDovecotSyncLeavesAStoppedPeerAlone(t *testing.T) {
 	_ = b.cmd.Wait()
 	defer b.kill()
 	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "its Dovecot service is not running") {
-		t.Errorf("the round ends with %v:\n%s", err, out)
+		t.Errorf("the round returned %v:\n%s", err, out)
 	}
 }

@@ -139,7 +139,7 @@ func TestRejectedDSNsAreReportedAsOneProblem(t *testing.T) {
 		})
 	}
 
-	// These notices stay in the queue or fail, but that is not the fault of the server.
+	// These bounces stay queued or fail, but that isn't the server's fault.
 	b.causeBounce("unknown@local.test")
 	b.causeBounce("full@local.test")
 	time.Sleep(5 * time.Second) // for a problem that must not appear

@@ -38,7 +38,7 @@ func (b *boundary) awaitActiveCopy(database, to string) {
 		}
 		return err
 	})
-	b.t.Logf("%s is moved to copy %s after %s", database, to, time.Since(began).Round(time.Millisecond))
+	b.t.Logf("%s moved to copy %s after %s", database, to, time.Since(began).Round(time.Millisecond))
 }
 
 // awaitHealthyCopy waits until the cluster reports a copy as healthy.
@@ -70,7 +70,7 @@ func (b *boundary) resubmitRequests() ([]api.Request, error) {
 func (b *boundary) awaitRequests() []api.Request {
 	b.t.Helper()
 	var all []api.Request
-	b.eventually("all requests have ended", func() (err error) {
+	b.eventually("all requests have finished", func() (err error) {
 		if all, err = b.resubmitRequests(); err != nil {
 			return err
 		}
@@ -188,7 +188,7 @@ func TestResubmitDuringFailures(t *testing.T) {
 	}
 	t.Logf("leader %s killed, %s wiped: %d of %d resubmitted messages had already been delivered", killed.Name, wiped.Name, duplicates, count)
 	if a := b.auditIn(s.Ledger, other); a.Duplicates > 2*mailboxes {
-		t.Errorf("%d duplicates are more than two killed members explain", a.Duplicates)
+		t.Errorf("got %d duplicates, more than killing two members can explain", a.Duplicates)
 	}
 	b.checkSameState()
 }
@@ -207,7 +207,7 @@ func (b *boundary) isolateLeader(h *hosts) {
 		}
 	}
 	each(h.cut)
-	b.eventually("another member leads", func() error {
+	b.eventually("another member is the leader", func() error {
 		for _, m := range b.Members {
 			if m == lead {
 				continue
@@ -238,12 +238,12 @@ func TestFailoverAndBack(t *testing.T) {
 	b.awaitHealthyCopy("DB1", "b")
 	move := func(from, dir, to string) {
 		t.Helper()
-		time.Sleep(time.Second) // of load
+		time.Sleep(time.Second) // run under load
 		if err := os.Rename(dir, dir+"-away"); err != nil {
 			t.Fatal(err)
 		}
 		b.awaitActiveCopy("DB1", to)
-		time.Sleep(time.Second) // of load on the other copy
+		time.Sleep(time.Second) // run under load on the other copy
 		if err := os.Rename(dir+"-away", dir); err != nil {
 			t.Fatal(err)
 		}
@@ -258,7 +258,7 @@ func TestFailoverAndBack(t *testing.T) {
 		t.Errorf("%d requests, want one for each failover", len(all))
 	}
 	if a := b.auditIn(s.Ledger, first); a.Duplicates > mailboxes {
-		t.Errorf("%d duplicates are more than the failover explains", a.Duplicates)
+		t.Errorf("got %d duplicates, more than the failover can explain", a.Duplicates)
 	}
 	b.checkSameState()
 	b.checkLostDatabases(first, second)
@@ -282,7 +282,7 @@ func (b *boundary) checkLostDatabases(copies ...string) {
 	}
 	b.awaitAdvice(m, "Mail is flowing.", "")
 
-	l, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but does not answer
+	l, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections, but never responds
 	if err != nil {
 		b.t.Fatal(err)
 	}

@@ -85,7 +85,7 @@ func testCorruptFile(t *testing.T, pattern, kind string) {
 	}
 	paths, _ := filepath.Glob(filepath.Join(m1.Dir, pattern))
 	if len(paths) == 0 {
-		t.Fatal("there is no such file")
+		t.Fatal("no such file")
 	}
 	for _, path := range paths {
 		data, err := os.ReadFile(path)
@@ -117,7 +117,7 @@ func (b *boundary) checkFilesAreKnown(m *loopback.Member) {
 		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, path); return ok }
 		isIgnored := path == "mailraft.log" || path == "mailraft.toml" || filepath.Ext(path) == ".new" // a kill can leave those
 		if err == nil && e.Type().IsRegular() && !isIgnored && !slices.ContainsFunc(dataFiles, matches) {
-			b.t.Errorf("dataFiles lacks %s", path)
+			b.t.Errorf("dataFiles doesn't cover %s", path)
 		}
 		return nil
 	})
@@ -134,11 +134,11 @@ func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
 	isHarmless := func(reason string) bool {
 		return regexp.MustCompile("repaired its corrupt|corrupt message content found|^queues are suspended").MatchString(reason)
 	}
-	b.eventually("the member is repaired, or names the remedy", func() error {
+	b.eventually("the member is repaired, or suggests a fix", func() error {
 		if !m.Running() && starts == maxStarts {
 			log, _ := os.ReadFile(filepath.Join(m.Dir, "mailraft.log"))
 			if remedy = string(log[max(0, len(log)-1000):]); !strings.Contains(remedy, replace) {
-				b.t.Errorf("the member ends without a remedy: %s", remedy)
+				b.t.Errorf("the member exited without suggesting a fix: %s", remedy)
 			}
 			return nil
 		}

@@ -106,7 +106,7 @@ func checkActiveCopyIsUnknown(t *testing.T, m *loopback.Member) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusServiceUnavailable {
-		t.Errorf("%s has missed an activation, and answers %s", m.Name, resp.Status)
+		t.Errorf("%s missed an activation, and responded %s", m.Name, resp.Status)
 	}
 }
 
@@ -179,7 +179,7 @@ func (p *imapProxy) checkDuring(what string, event func()) {
 	users.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
 			if got := readBanner(imapProxyAddr); got != "" && !strings.Contains(got, p.active.dir) {
-				t.Errorf("%s: a user has reached the passive copy: %s", what, got)
+				t.Errorf("%s: a user reached the passive copy: %s", what, got)
 				return
 			}
 		}
@@ -191,7 +191,7 @@ func (p *imapProxy) checkDuring(what string, event func()) {
 		return
 	}
 	if _, err := runIMAP(p.session, "NOOP"); err != nil {
-		t.Fatalf("%s: the session has ended: %v", what, err)
+		t.Fatalf("%s: the session was closed: %v", what, err)
 	}
 }
 

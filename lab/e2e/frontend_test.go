@@ -67,7 +67,7 @@ func (b *boundary) disturbMembers() {
 			b.t.Fatal(err)
 		}
 		if sig == syscall.SIGSTOP {
-			time.Sleep(7 * time.Second) // long enough for the front end to avoid it
+			time.Sleep(7 * time.Second) // long enough for the frontend to avoid it
 		}
 	}
 	b.awaitReady()

@@ -78,7 +78,8 @@ func (g *guide) newHost(i int) *guideHost {
 		g.t.Fatal(err)
 	}
 	h.writeConfig(string(packaged))
-	// The hosts of this test share one host name, which "boundary init" would use otherwise.
+	// All hosts in this test have the same hostname, which "boundary init" would
+	// otherwise use.
 	h.editConfig(`name = ""`, fmt.Sprintf(`name = "m%d"`, i+1), `hostname = ""`, fmt.Sprintf(`hostname = "mx%d.example.org"`, i+1),
 		`listen = ""`, fmt.Sprintf("listen = %q", net.JoinHostPort(hostAddr(i), "8025")))
 	h.sh("mailraft config check")
@@ -207,7 +208,7 @@ func (h *guideHost) followAdvice(status string) {
 	for _, command := range slices.Compact(slices.Sorted(slices.Values(advice.FindAllString(status, -1)))) {
 		out, err := h.try("flag=$(" + command + " --help | grep -o -m1 -e --dry-run || true)\n" + command + " $flag")
 		if err != nil {
-			h.t.Errorf("host %d: the status suggests %q, which fails: %v\n%s\n%s", h.i, command, err, out, status)
+			h.t.Errorf("host %d: the status suggested %q, which failed: %v\n%s\n%s", h.i, command, err, out, status)
 		}
 	}
 }
@@ -269,7 +270,7 @@ func (h *guideHost) startService() {
 	notify.SetReadDeadline(time.Now().Add(time.Minute))
 	message := make([]byte, 100)
 	if n, _, err := notify.ReadFrom(message); err != nil || string(message[:n]) != "READY=1" {
-		h.t.Fatalf("host %d: the service notified %q instead of READY=1: %v", h.i, message[:n], err)
+		h.t.Fatalf("host %d: the service sent %q, want READY=1: %v", h.i, message[:n], err)
 	}
 }
 
@@ -297,7 +298,7 @@ func (h *guideHost) launch(env ...string) {
 		code := service.ProcessState.ExitCode()
 		if isExpected := code == 0 || code == exitUnusable && h.mayBeRejected; !isExpected || h.t.Failed() {
 			lines := strings.Split(log.String(), "\n")
-			h.t.Errorf("host %d: the service ended with %d:\n%s", h.i, code, strings.Join(lines[max(0, len(lines)-40):], "\n"))
+			h.t.Errorf("host %d: the service exited with %d:\n%s", h.i, code, strings.Join(lines[max(0, len(lines)-40):], "\n"))
 		}
 	})
 }
@@ -322,7 +323,7 @@ func (h *guideHost) awaitRejection() {
 	defer limit.Stop()
 	_ = h.service.Wait()
 	if code := h.service.ProcessState.ExitCode(); code != exitUnusable {
-		h.t.Errorf("host %d: the service ended with %d, want %d", h.i, code, exitUnusable)
+		h.t.Errorf("host %d: the service exited with %d, want %d", h.i, code, exitUnusable)
 	}
 }
 

@@ -80,7 +80,7 @@ func TestHAProxyDropsHalfClosedConnectionsWithoutLosingData(t *testing.T) {
 			timeouts := strings.Join(regexp.MustCompile(`(?m)^\s+timeout .*\n`).FindAllString(config, -1), "")
 			timeouts = strings.Replace(timeouts, "client-fin 30s", "client-fin 200ms", 1)
 
-			// The first download fits into the buffers of the kernel, and the second does not.
+			// The first download fits in the kernel's buffers, but the second doesn't.
 			for _, size := range []int64{300 << 10, 16 << 20} {
 				client, server := connectThroughHAProxy(t, timeouts)
 				dropped := make(chan error, 1)
@@ -94,11 +94,11 @@ func TestHAProxyDropsHalfClosedConnectionsWithoutLosingData(t *testing.T) {
 				for _, part := range []int64{size - 250<<10, 250 << 10} {
 					time.Sleep(time.Second)
 					if _, err := io.CopyN(io.Discard, client, part); err != nil {
-						t.Fatalf("a slow client misses the end of %d bytes: %v", size, err)
+						t.Fatalf("a slow client did not receive all %d bytes: %v", size, err)
 					}
 				}
 				if err := <-dropped; os.IsTimeout(err) {
-					t.Fatal("HAProxy keeps a connection that the server has ended")
+					t.Fatal("HAProxy kept a connection that the server had closed")
 				}
 			}
 		})
@@ -119,10 +119,10 @@ func connectThroughHAProxy(t *testing.T, timeouts string) (client, server net.Co
 	for client == nil {
 		time.Sleep(100 * time.Millisecond)
 		if client, err = net.Dial("tcp", proxy); time.Now().After(deadline) {
-			t.Fatalf("HAProxy does not start: %v", err)
+			t.Fatalf("HAProxy did not start: %v", err)
 		}
 	}
-	_ = client.(*net.TCPConn).SetReadBuffer(64 << 10) // so that the end of a download waits on the side of HAProxy
+	_ = client.(*net.TCPConn).SetReadBuffer(64 << 10) // so that the rest of a download stays buffered on HAProxy's side
 	if server, err = listener.Accept(); err != nil {
 		t.Fatal(err)
 	}

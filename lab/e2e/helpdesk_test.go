@@ -66,11 +66,11 @@ func TestHelpdesk(t *testing.T) {
 	v.resendMessage()
 	v.restoreMailbox()
 	if n := b.countMailbox("bob"); n != 1 {
-		t.Errorf("bob has %d messages, although only cy has asked for mail", n)
+		t.Errorf("bob has %d messages, but mail was only resubmitted to cy", n)
 	}
 	searches := runCommand(t, "sh", "-c", "grep -h v1/tracking "+b.Dir+"/m*/mailraft.log")
 	if !strings.Contains(searches, `"by":"client:helpdesk for anna"`) {
-		t.Errorf("the log does not name the user of a search:\n%s", searches)
+		t.Errorf("the log doesn't say who ran the search:\n%s", searches)
 	}
 	v.checkProblems()
 }
@@ -78,7 +78,7 @@ func TestHelpdesk(t *testing.T) {
 // openMessage searches for a recipient's mail and opens the first message.
 func (v *visitor) openMessage(recipient string) {
 	v.t.Helper()
-	v.eventually("the message is found", func() error { // results of a search are not live
+	v.eventually("the message is found", func() error { // search results don't update live
 		v.open("messages?q="+recipient, 390)
 		return v.check(`document.querySelector("main [data-row]")`)
 	})
@@ -152,7 +152,7 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=h
 // to browse to.
 func (b *boundary) startHelpdesk() string {
 	b.t.Helper()
-	dir, err := os.MkdirTemp("", "helpdesk") // nginx cannot enter the directory of the test
+	dir, err := os.MkdirTemp("", "helpdesk") // nginx can't access the test's directory
 	if err = errors.Join(err, os.Chmod(dir, 0o755)); err != nil {
 		b.t.Fatal(err)
 	}
@@ -189,7 +189,7 @@ func (b *boundary) startHelpdesk() string {
 func (b *boundary) startDaemon(cmd *exec.Cmd) {
 	b.t.Helper()
 	cmd.Stderr = b.t.Output()
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // so that nginx ends its workers
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // so that nginx stops its workers
 	if err := cmd.Start(); err != nil {
 		b.t.Fatal(err)
 	}

@@ -21,9 +21,9 @@ func TestKillEachMember(t *testing.T) {
 	s := b.newSender(0, 6, 20*time.Millisecond)
 	stop := b.sendInBackground(s)
 	for _, m := range b.Members {
-		time.Sleep(2 * time.Second) // of load
+		time.Sleep(2 * time.Second) // run under load
 		b.kill(m)
-		time.Sleep(8 * time.Second) // of load on the others, including the takeover
+		time.Sleep(8 * time.Second) // run under load on the others, including the takeover
 		b.startMember(m)
 		b.awaitReady()
 	}

@@ -31,7 +31,7 @@ func TestMatrix(t *testing.T) {
 			if err := m.send(name, name+"@example.test", name+"@postfix.test", name+"@exim.test", name+"@dovecot.test"); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
-			t.Logf("%s has sent its messages after %v", name, time.Since(began).Round(time.Second))
+			t.Logf("%s finished sending after %v", name, time.Since(began).Round(time.Second))
 		})
 	}
 	wg.Wait()

@@ -154,11 +154,12 @@ func TestGrowAndShrink(t *testing.T) {
 	})
 	b.cli("boundary", "remove", dead.Name)
 	b.awaitVoters("m2", "m3", "m4")
-	// The removed member was down and does not know about it. The others must reject it.
+	// The member was down when it was removed, so it doesn't know. The others must
+	// reject it.
 	b.startMember(dead)
 	time.Sleep(5 * time.Second)
 	if err := dead.Ready(b.ctx); err == nil {
-		t.Error("a removed member accepts mail")
+		t.Error("a removed member accepted mail")
 	}
 	b.dropMember(dead)
 	b.awaitReady()
@@ -188,7 +189,7 @@ func TestDrain(t *testing.T) {
 		return fmt.Errorf("%+v", b.members())
 	})
 	t.Logf("drained after %s", time.Since(began).Round(time.Millisecond))
-	b.eventually("another member leads", func() error {
+	b.eventually("another member is the leader", func() error {
 		if b.leader() == leader {
 			return fmt.Errorf("%s is still the leader", leader.Name)
 		}

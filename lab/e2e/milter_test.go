@@ -47,7 +47,7 @@ func TestMilters(t *testing.T) {
 		{"ann@sender.example", "a@example.test", "Subject: discard\r\n\r\nx\r\n", ""},
 	} {
 		if got := send(b.Members[0].SMTP, c.from, c.text, c.to); !strings.HasPrefix(got, c.want) || got != "" && c.want == "" {
-			t.Errorf("from %s to %s: %q, not %q", c.from, c.to, got, c.want)
+			t.Errorf("from %s to %s: got %q, want %q", c.from, c.to, got, c.want)
 		}
 	}
 	signed := f.text("archive", "X-Old: 1\r\nX-Old: 2\r\n") // the policy filter removes X-Old
@@ -78,7 +78,8 @@ func TestMilters(t *testing.T) {
 		f.checkMessage(string(text))
 		return err
 	})
-	// libmilter closes the connection after a field of 64 KiB, so the field is shortened.
+	// libmilter closes the connection on a 64 KiB header, so the header is
+	// truncated.
 	many := "Cc: " + strings.Repeat("a.recipient@a-long-domain.example.org,\r\n ", 2000) + "last@example.org\r\n"
 	if got := send(b.Members[0].SMTP, "ann@sender.example", f.text("wide", many), "wide@example.test"); got != "" {
 		t.Fatal(got)
@@ -221,14 +222,14 @@ func (f *filters) start(cmd *exec.Cmd, network, address string) *exec.Cmd {
 			return cmd
 		}
 		if time.Now().After(end) {
-			f.t.Fatalf("%s does not answer: %v", cmd, err)
+			f.t.Fatalf("%s is not responding: %v", cmd, err)
 		}
 	}
 }
 
 func (f *filters) stop(cmd *exec.Cmd) {
 	if cmd.ProcessState == nil {
-		_ = cmd.Process.Kill() // it may have ended already
+		_ = cmd.Process.Kill() // it may have exited already
 		_ = cmd.Wait()         // reports that it was killed
 	}
 }
@@ -247,7 +248,7 @@ var checked = regexp.MustCompile(`(?m)^X-Checked: <ann@sender\.example> from 127
 func (f *filters) checkMessage(text string) {
 	f.t.Helper()
 	if !checked.MatchString(text) || strings.Contains(text, "X-Old") || !strings.Contains(text, "\nDKIM-Signature: ") {
-		f.t.Errorf("the filters have not changed the message:\n%s", text)
+		f.t.Errorf("the filters did not modify the message:\n%s", text)
 	}
 	if received := strings.Index(text, "Received: from "); received < 0 || received > strings.Index(text, "DKIM-Signature: ") {
 		f.t.Errorf("the Received field is not above the signature:\n%s", text)

@@ -122,7 +122,7 @@ func TestIsolatedPrimary(t *testing.T) {
 	t.Logf("the isolated primary server delivered for %s after the cut, the others started after %s; %d messages in flight were delivered twice",
 		last.Sub(cutAt).Round(time.Millisecond), first.Sub(cutAt).Round(time.Millisecond), twice)
 	if !last.Before(first) {
-		t.Errorf("the old primary server delivered at %s, although another member had started at %s", last, first)
+		t.Errorf("the old primary server delivered at %s, after another member had started at %s", last, first)
 	}
 	b.checkSameState()
 }

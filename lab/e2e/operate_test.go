@@ -106,7 +106,7 @@ func (g *guide) copyDisksInTurn() (images []string) {
 			defer dir.Close()
 			for id, end := range ends {
 				if m := dir.FSM.Settings().Member(id); m.Commit <= end {
-					return fmt.Errorf("host %d has recorded entry %d for %s, whose image ends at %d", h.i, m.Commit, m.Name, end)
+					return fmt.Errorf("host %d recorded entry %d for %s, whose image ends at %d", h.i, m.Commit, m.Name, end)
 				}
 			}
 			end, err := dir.Log.LastIndex()
@@ -166,7 +166,7 @@ func playWrongCertificate(h *guideHost) {
 	h.editConfig("[smtp]\n", "[smtp]\n"+wrong)
 	check, _, _ := strings.Cut(h.Section(heading)[0], "\n")
 	if out, err := h.try(check); err == nil || !strings.Contains(out, "/missing.pem") {
-		h.t.Errorf("the wrong certificate was not found: %v\n%s", err, out)
+		h.t.Errorf("the invalid certificate was not detected: %v\n%s", err, out)
 	}
 	h.editConfig(wrong, "")
 	h.run(strings.Join(h.Section(heading), ""), nil)
@@ -208,7 +208,7 @@ func TestOperateLostMembers(t *testing.T) {
 	m1.run(undo[1], nil)
 	m2.run(undo[1], nil)
 	m1.runLine("mailraft status", "accepted +Yes") // without a quorum, m3 would make them wait again
-	m3.launch()                                    // it may be refused before it is ready
+	m3.launch()                                    // it may be rejected before it's ready
 	m3.awaitRejection()
 	m1.runLine("mailraft status", "m3: rejected")
 	g.subject = "m3"

@@ -117,7 +117,7 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 			o.Dir = t.TempDir()
 			alone := b.sendComparedMail(o, d)
 			if isSorted := strings.Contains(alone, ".Sales"); isSorted != way.isSorted {
-				t.Errorf("Postfix alone has stored:\n%s", alone)
+				t.Errorf("Postfix alone stored:\n%s", alone)
 			}
 
 			through := b.sendComparedMail(b.connectPostfix(o, d), d)
@@ -132,8 +132,8 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 		})
 	}
 
-	// Only the broken account was deferred, and Dovecot did not count as down for it.
-	b.eventually("each way has passed its mail to mailraft", func() error {
+	// Only the broken account was deferred, and that didn't mark Dovecot as down.
+	b.eventually("each transport has passed its mail to mailraft", func() error {
 		ids := b.cli("message", "list", "-o", "id", "--reason-match", "while processing this recipient")
 		if len(strings.Fields(ids)) != len(comparedTransports) {
 			return fmt.Errorf("the queue has:\n%s", b.cli("message", "list"))
@@ -153,7 +153,7 @@ func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options
 		b.t.Fatal(err)
 	}
 
-	maxRecipients := "0" // an earlier way may have set a limit
+	maxRecipients := "0" // an earlier transport may have set a limit
 	if ways.MembersSplitRecipients(ways.Originals) {
 		maxRecipients = "1"
 	}

@@ -110,10 +110,10 @@ func TestFiltersMatchPostfix(t *testing.T) {
 		client := cmp.Or(c.client, namedClient)
 		want, got := sendFrom(client, c.chain.postfix, text), sendFrom(client, c.chain.mailraft, text)
 		if !strings.HasPrefix(want, cmp.Or(c.reply, "250")) {
-			t.Errorf("%s: Postfix replies %q", c.name, want)
+			t.Errorf("%s: Postfix replied %q", c.name, want)
 		}
 		if got != want {
-			t.Errorf("%s: mailraft replies %q, and Postfix %q", c.name, got, want)
+			t.Errorf("%s: mailraft replied %q, but Postfix replied %q", c.name, got, want)
 		}
 		if got == "250" && want == "250" {
 			c.compare(t, b.awaitRelayed(ours, c.name), b.awaitRelayed(theirs, c.name))
@@ -137,13 +137,13 @@ func (c filterCase) compare(t *testing.T, got, want string) {
 	t.Helper()
 	got, want = removeAllowedDifferences(got), removeAllowedDifferences(want)
 	if !strings.Contains(want, c.has) {
-		t.Errorf("%s: the message of Postfix lacks %q:\n%.3000s", c.name, c.has, want)
+		t.Errorf("%s: the message from Postfix is missing %q:\n%.3000s", c.name, c.has, want)
 	}
 	if c.omits != "" && strings.Contains(want, c.omits) {
-		t.Errorf("%s: the message of Postfix has %q:\n%.3000s", c.name, c.omits, want)
+		t.Errorf("%s: the message from Postfix contains %q:\n%.3000s", c.name, c.omits, want)
 	}
 	if got != want {
-		t.Errorf("%s: mailraft delivers\n%.3000s\nand Postfix\n%.3000s", c.name, got, want)
+		t.Errorf("%s: mailraft delivered\n%.3000s\nbut Postfix delivered\n%.3000s", c.name, got, want)
 	}
 }
 
@@ -258,7 +258,7 @@ func (f *filters) startNetwork() {
 			return
 		}
 		if time.Now().After(end) {
-			f.t.Fatalf("the name server does not answer: %v", err)
+			f.t.Fatalf("the name server is not responding: %v", err)
 		}
 	}
 }

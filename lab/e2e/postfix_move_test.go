@@ -135,7 +135,7 @@ func TestMoveFromPostfix(t *testing.T) {
 	m.play("Complete the migration")
 	m.flushUntilGone("@")
 	if list := m.cli("message", "list", "--recipient", "cy@elsewhere.test"); !strings.Contains(list, "\n1 message") {
-		t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
+		t.Errorf("mailraft did not take over the mail for another domain:\n%s", list)
 	}
 	m.play("Roll back to Postfix")
 	m.mustSend("bob@example.org")

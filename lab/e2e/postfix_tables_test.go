@@ -65,11 +65,12 @@ const (
 
 // siteDifferences lists the addresses that mailraft deliberately handles differently.
 var siteDifferences = map[string]struct{ postfix, mailraft string }{
-	// A listed mailbox is sent as the directory spells it.
+	// A listed mailbox is delivered with the directory's spelling.
 	"ANNA@corp.test": {postfix: "ANNA@corp.test", mailraft: "anna@corp.test"},
-	// Another provider may not know details.
+	// Another provider may not support subaddresses.
 	"bob+X@corp.test": {postfix: "bob+X@corp.test bob+X@far.test", mailraft: "bob+X@corp.test bob@far.test"},
-	// Postfix accepts every address of an alias domain, and leaves the refusal to the mailbox server.
+	// Postfix accepts every address in an alias domain, and leaves it to the
+	// mailbox server to reject them.
 	"nobody@old.test": {postfix: "nobody@corp.test", mailraft: rejectedAtRCPT},
 }
 

@@ -62,9 +62,9 @@ func TestPostfixAsNextHop(t *testing.T) {
 	if log := n.Log(); !strings.Contains(log, "SASL PLAIN authentication failed") || strings.Contains(log, "from=<sender") {
 		t.Errorf("after the wrong password:\n%s", log)
 	}
-	writeText(t, password, "s3cret\n", 0o600) // the member reads it again without a restart
+	writeText(t, password, "s3cret\n", 0o600) // the member rereads it without a restart
 	send("later@far.test")                    // greylisted once
-	send("nobody@far.test")                   // rejected, so the sender gets a report
+	send("nobody@far.test")                   // rejected, so the sender gets a bounce
 	b.cli("message", "retry", "--all")
 	for _, to := range []string{"ann", "later"} {
 		if text := n.awaitMessage(b, to); !strings.Contains(text, "hello from "+to) || !strings.Contains(text, "ESMTPSA") {
@@ -74,7 +74,7 @@ func TestPostfixAsNextHop(t *testing.T) {
 	report := b.awaitMessage("sender")
 	for _, want := range []string{"Final-Recipient: rfc822; nobody@far.test", "Action: failed", "550"} {
 		if !strings.Contains(report, want) {
-			t.Errorf("the report has no %q:\n%s", want, report)
+			t.Errorf("the report is missing %q:\n%s", want, report)
 		}
 	}
 	if n.greylistedAttempts() < 2 {

@@ -24,7 +24,7 @@ func (b *boundary) awaitRedundancy(without *loopback.Member, since time.Time) ti
 			return fmt.Errorf("%d messages still depend on %s", n, without.Name)
 		}
 		if n := b.countItems("message", "list", "--state", "without-shadow,few-holders,waiting-for-content"); n > 0 {
-			return fmt.Errorf("%d messages lack a server or a copy", n)
+			return fmt.Errorf("%d messages are missing a server or a copy", n)
 		}
 		return nil
 	})
@@ -59,7 +59,7 @@ func TestRedundancyRestored(t *testing.T) {
 	mine := b.countItems("message", "list", "--member", lost.Name, "--state", "active")
 	killed := time.Now()
 	b.kill(lost)
-	t.Logf("2,000 messages are queued, %d of them on the leader; after its death all are redundant again after %s",
+	t.Logf("2,000 messages were queued, %d of them on the leader; all were redundant again %s after it was killed",
 		mine, b.awaitRedundancy(lost, killed))
 
 	wiped := time.Now()
@@ -68,7 +68,7 @@ func TestRedundancyRestored(t *testing.T) {
 	}
 	b.awaitVoters("m1", "m2", "m3")
 	voter := time.Since(wiped).Round(100 * time.Millisecond)
-	t.Logf("after the loss of its disk the member is a voter with all queued messages after %s, and has all content after %s", voter, b.awaitContent(lost, wiped))
+	t.Logf("the wiped member was a voter with all queued mail after %s, and had all content after %s", voter, b.awaitContent(lost, wiped))
 
 	// Lose another member, to prove that the replaced member has the content.
 	b.kill(b.Members[0])

@@ -44,7 +44,7 @@ var providerCases = []struct {
 	{"throttles", []providerScript{{".": "421 4.7.28 this sender is rate limited"}}, "deferred by server 1"},
 	{"ipv6", []providerScript{{"RCPT": "450 4.7.25 no PTR record"}, {}}, "server 2"}, // one host, the first address is IPv6
 	{"smarthost", []providerScript{{"greeting": "421 4.3.2 later"}, {}}, "server 2"}, // one next hop with two addresses
-	{"home", []providerScript{{}}, "server 1"},                                       // gets the returned mail
+	{"home", []providerScript{{}}, "server 1"},                                       // receives the bounces
 }
 
 // Postfix and mailraft send the same mail to the same scripted providers. Each
@@ -92,7 +92,7 @@ func TestMailOutcomesMatchPostfix(t *testing.T) {
 		}
 		send("anna", "throttles", "server 1")
 	}
-	b.eventually("each message has reached its end", func() error {
+	b.eventually("each message has a final outcome", func() error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		wrong := maps.Clone(p.outcomes)

@@ -66,7 +66,7 @@ func TestDevRejectsAPortInUse(t *testing.T) {
 		dev := exec.Command("timeout", "1m", exe, "dev", "--dir", t.TempDir(), "--members=1", "--frontend", "--smtp-port", fmt.Sprint(first))
 		out, _ := dev.CombinedOutput()
 		if !strings.Contains(string(out), "choose other ports with --smtp-port") {
-			t.Errorf("the port of the %s is taken, but the output names no remedy:\n%s", server, out)
+			t.Errorf("the %s port is in use, but the output suggests no fix:\n%s", server, out)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func (n *newcomer) startDev(readme *page.Page) (hints []string) {
 			hints = append(hints, strings.TrimSpace(hint))
 		}
 	}
-	n.t.Fatal("mailraft dev has ended")
+	n.t.Fatal("mailraft dev exited")
 	return nil
 }
 

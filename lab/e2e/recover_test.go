@@ -75,7 +75,7 @@ func TestRecover(t *testing.T) {
 		t.Errorf("unexpected result of the dry run: %s", out)
 	}
 	if out, errs, code := b.runMailraft(append(recover, "--confirm", "another")...); code != 77 || !strings.Contains(errs, "--confirm dev (the cluster name)") {
-		t.Errorf("without consent: %d\n%s%s", code, out, errs)
+		t.Errorf("without confirmation: %d\n%s%s", code, out, errs)
 	}
 	began := time.Now()
 	if out, errs, code := b.runMailraft(append(recover, "--confirm", "dev", "--reason", "fire")...); code != 0 || !strings.Contains(out, "content missing locally   0 messages") {
@@ -85,11 +85,11 @@ func TestRecover(t *testing.T) {
 		t.Errorf("recover again: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(m)
-	b.eventually("the recovered member leads", func() error {
+	b.eventually("the recovered member is the leader", func() error {
 		_, err := b.Leader(b.ctx)
 		return err
 	})
-	t.Logf("the recovered member leads after %s", time.Since(began).Round(time.Millisecond))
+	t.Logf("the recovered member became the leader after %s", time.Since(began).Round(time.Millisecond))
 	b.startMember(b.Members[0])
 	b.eventually("the old member waits for an operator", func() error {
 		out, err := b.CLIOn(b.ctx, b.Members[0], "status")
@@ -102,7 +102,7 @@ func TestRecover(t *testing.T) {
 	b.cli("queue", "resume", "--all")
 	b.audit(s.Ledger)
 	if out, err := b.CLI(b.ctx, "status"); err == nil || !strings.Contains(out, "UNPROTECTED: one voter") {
-		t.Errorf("status of a boundary with one voter: %v\n%s", err, out)
+		t.Errorf("status of a cluster with one voter: %v\n%s", err, out)
 	}
 	for _, x := range b.Members[:2] {
 		if err := b.Replace(b.ctx, x); err != nil {
@@ -140,21 +140,21 @@ func TestRemoveDeadMember(t *testing.T) {
 	}
 	b.startMember(hurt)
 	b.startMember(away)
-	b.eventually("the removal needs consent", func() error {
+	b.eventually("the removal needs confirmation", func() error {
 		out, err := b.CLI(b.ctx, "boundary", "remove", dead.Name, "--dead")
 		if err == nil {
-			t.Fatalf("removed without consent: %s", out)
+			t.Fatalf("removed without confirmation: %s", out)
 		}
 		if !strings.Contains(err.Error(), "content of 20 messages") || !strings.Contains(err.Error(), "--confirm m1") {
-			return err // it may still deliver, until its last lease has ended
+			return err // it may keep delivering until its last lease expires
 		}
 		return nil
 	})
 	b.cli("boundary", "remove", dead.Name, "--dead", "--confirm", dead.Name)
-	b.eventually("the boundary has two voters", func() error {
+	b.eventually("the cluster has two voters", func() error {
 		st, err := b.Status(b.ctx, away)
 		if err == nil && (st.Boundary.Voters != 2 || st.Queue.Waiting != 20) {
-			err = fmt.Errorf("%d voters, %d messages wait for content", st.Boundary.Voters, st.Queue.Waiting)
+			err = fmt.Errorf("%d voters, %d messages waiting for content", st.Boundary.Voters, st.Queue.Waiting)
 		}
 		return err
 	})

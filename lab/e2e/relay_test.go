@@ -42,7 +42,7 @@ func TestPostfixOnBothSides(t *testing.T) {
 	b.awaitMessage("quiet")
 	n.awaitMessage(b, "ann")
 	n.awaitMessage(b, "later")
-	// The form of ORCPT shows which server has written a report.
+	// The ORCPT format shows which server generated a DSN.
 	for who, want := range map[string][]string{
 		"asks": {
 			"delivered 2.0.0 rfc822; carl@example.test rfc822; was+carl@example.test text/rfc822-headers",

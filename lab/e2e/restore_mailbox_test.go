@@ -30,7 +30,7 @@ func TestRestoreOneMailbox(t *testing.T) {
 	s.wantMessages(3)
 	s.wantOutput(s.Block("database verify"), "6 messages present, 0 deleted by users, 0 not found")
 
-	// The shared folder has all messages of the user, too, but it must not count.
+	// The shared folder also has all of the user's messages, but it must not count.
 	s.doveadm("copy", "-u", "ann", "Team/All", "mailbox", "INBOX", "all")
 	for range 2 {
 		s.loseMailbox()
@@ -60,7 +60,8 @@ func TestRestoreOneMailbox(t *testing.T) {
 	s.awaitRequests()
 	s.wantMessages(4)
 
-	// The password goes only to a server with a certificate of the configured CA.
+	// The password is only sent to a server with a certificate from the configured
+	// CA.
 	writeCertificates(t, s.d.dir, "localhost")
 	s.wantOutput(s.Block("database verify"), "failed to verify certificate")
 }

@@ -61,7 +61,7 @@ func TestSalvage(t *testing.T) {
 	recoverFromThird(b)
 
 	if l, code := b.salvage(old[0]); code != 77 || len(l.Messages) != 40 || l.Sent != 0 {
-		t.Errorf("without consent: code %d, %+v", code, l)
+		t.Errorf("without confirmation: code %d, %+v", code, l)
 	}
 	b.killSalvage(old[0], 15)
 	first, code := b.salvage(old[0], "--confirm", "dev")
@@ -132,7 +132,7 @@ func recoverFromThird(b *boundary) {
 		b.t.Fatalf("recover: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(m)
-	b.eventually("the recovered member leads", func() error { _, err := b.Leader(b.ctx); return err })
+	b.eventually("the recovered member is the leader", func() error { _, err := b.Leader(b.ctx); return err })
 	if err := b.Replace(b.ctx, b.Members[0]); err != nil {
 		b.t.Fatal(err)
 	}
@@ -165,7 +165,7 @@ func TestSalvageRecordsEmptyDirectory(t *testing.T) {
 		t.Fatalf("setup: newest directory: code %d, %+v", code, l)
 	}
 	if l, _ := b.salvage(older, "--confirm", "dev"); l.Sent != 0 {
-		t.Errorf("%d delivered messages were sent again", l.Sent)
+		t.Errorf("%d delivered messages were resent", l.Sent)
 	}
 }
 

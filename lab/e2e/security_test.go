@@ -129,7 +129,7 @@ func (b *boundary) openCluster(proto string, certs ...tls.Certificate) (*tls.Con
 	// The port sends 0 if it accepts the connection, and otherwise an error code.
 	var word [1]byte
 	if _, err = io.ReadFull(c, word[:]); err == nil && word[0] != 0 {
-		err = fmt.Errorf("refused with %d", word[0])
+		err = fmt.Errorf("rejected with %d", word[0])
 	}
 	if err != nil {
 		c.Close()
@@ -151,18 +151,19 @@ func (b *boundary) checkCertificates() {
 			b.t.Errorf("a member's certificate for %s: %v", proto, err)
 		}
 		if err := b.dialCluster(proto); err == nil {
-			b.t.Errorf("%s is open without a certificate", proto)
+			b.t.Errorf("%s is accessible without a certificate", proto)
 		}
 		if err := b.dialCluster(proto, b.foreignCertificate(own.Leaf)); err == nil {
-			b.t.Errorf("%s is open with a certificate of another CA of the same name", proto)
+			b.t.Errorf("%s is accessible with a certificate from another CA with the same name", proto)
 		}
 	}
 	if err := b.dialCluster("h2", own); err == nil {
 		b.t.Error("an unknown protocol was accepted")
 	}
 
-	// The old certificate of a replaced member must be rejected immediately. Only Raft's protocol
-	// accepts the connection, because the member learns there why it is refused.
+	// A replaced member's old certificate must be rejected immediately. Only the
+	// Raft protocol accepts the connection, because that's how the member learns
+	// why it's rejected.
 	if err := b.Replace(b.ctx, m); err != nil {
 		b.t.Fatal(err)
 	}
@@ -171,7 +172,7 @@ func (b *boundary) checkCertificates() {
 	for _, proto := range []string{port.Link, port.Content, port.API} {
 		// The API waits for a request after it has accepted a connection.
 		if err := b.dialCluster(proto, own); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			b.t.Errorf("%s is open with the certificate of a member that was replaced", proto)
+			b.t.Errorf("%s is accessible with a replaced member's certificate", proto)
 		}
 	}
 	b.eventually("a replaced member learns why it is refused", func() error { return b.greetReplaced(own) })
@@ -187,7 +188,7 @@ func (b *boundary) greetReplaced(cert tls.Certificate) error {
 		return err
 	}
 	defer c.Close()
-	greeting := []byte{0, 1, 0xa0} // its length, and a CBOR map without fields
+	greeting := []byte{0, 1, 0xa0} // its length, and an empty CBOR map
 	if _, err := c.Write(greeting); err != nil {
 		return err
 	}
@@ -200,14 +201,14 @@ func (b *boundary) greetReplaced(cert tls.Certificate) error {
 		return err
 	}
 	if !bytes.Contains(answer, []byte("m2 was replaced on ")) {
-		return fmt.Errorf("the answer is %q", answer)
+		return fmt.Errorf("the response is %q", answer)
 	}
-	verdict, appendEntries := greeting, []byte{0, 0x80} // a verdict without objections, and a MessagePack map without fields
+	verdict, appendEntries := greeting, []byte{0, 0x80} // an accepting verdict, and an empty MessagePack map
 	if _, err := c.Write(append(verdict, appendEntries...)); err != nil {
 		return err
 	}
 	if n, _ := c.Read(size[:]); n > 0 {
-		b.t.Error("a Raft message of a replaced member was answered")
+		b.t.Error("a Raft message from a replaced member got a response")
 	}
 	return nil
 }
@@ -362,7 +363,7 @@ func (b *boundary) checkMailboxPaths(l *ledger.Ledger) {
 	inside := filepath.Join(b.mailDir(), "DB1", "a")
 	err := filepath.WalkDir(b.Dir, func(path string, _ fs.DirEntry, err error) error {
 		if err == nil && strings.Contains(filepath.Base(path), "escaped") && !strings.HasPrefix(path, inside+string(filepath.Separator)) {
-			b.t.Errorf("%s lies outside %s", path, inside)
+			b.t.Errorf("%s is outside %s", path, inside)
 		}
 		return nil
 	})

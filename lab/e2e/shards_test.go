@@ -116,7 +116,7 @@ func (b filledBoundary) checkSearches() {
 			found := b.cli(strings.Fields(search + " --limit 10000 -o jsonl")...)
 			for _, e := range b.sent.Entries() {
 				if !strings.Contains(found, e.QueueID) {
-					return fmt.Errorf("message %s is missing, which %s has accepted", e.QueueID, e.Target)
+					return fmt.Errorf("message %s, which %s accepted, is missing", e.QueueID, e.Target)
 				}
 			}
 			return nil

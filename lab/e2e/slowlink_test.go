@@ -69,7 +69,7 @@ func TestShapeWithDistantWitness(t *testing.T) {
 	load.Size = func(int) int { return 2000 }
 	load.Run(b.ctx)
 	b.awaitEmptyQueue()
-	t.Logf("FIGURE without a failure, the witness has stored %d of %d messages", len(readStored(witness)), c.Ledger.Accepted())
+	t.Logf("FIGURE without a failure, the witness stored %d of %d messages", len(readStored(witness)), c.Ledger.Accepted())
 
 	b.kill(m2)
 	b.awaitLeader(m1)
@@ -80,9 +80,9 @@ func TestShapeWithDistantWitness(t *testing.T) {
 	t.Logf("FIGURE a message of %d MB while a member is down: 250 after %.0f s", size/1e6, time.Since(began).Seconds())
 	b.checkStored(large, m1, witness)
 	b.auditIn(c.Ledger, server.dir)
-	t.Logf("FIGURE most memory of the witness, after %d messages: %d MB", c.Ledger.Accepted(), readPeakMemory(t, witness)/1e6)
+	t.Logf("FIGURE peak memory of the witness, after %d messages: %d MB", c.Ledger.Accepted(), readPeakMemory(t, witness)/1e6)
 	if n := line.toMailboxServer.Load(); n > 0 {
-		t.Errorf("the witness has sent %d packets to the mailbox server", n)
+		t.Errorf("the witness sent %d packets to the mailbox server", n)
 	}
 	if out := runCommand(t, "ip", "netns", "exec", fmt.Sprintf("h%d", witnessHost), "ss", "-Hltn"); strings.Count(out, "\n") != 2 {
 		t.Errorf("the witness must listen only for members and for HTTP:\n%s", out)
@@ -143,7 +143,7 @@ func (l *slowLink) carry(from, to *os.File) {
 	go func() {
 		for p := range onTheWay {
 			time.Sleep(time.Until(p.arrival))
-			_, _ = to.Write(p.data) // TCP repeats a lost packet
+			_, _ = to.Write(p.data) // TCP retransmits lost packets
 		}
 	}()
 	var busyUntil time.Time
@@ -206,7 +206,7 @@ func limitMemory(t *testing.T, bytes int) []string {
 		err = os.WriteFile(filepath.Join(group, limitFile), fmt.Append(nil, bytes), 0)
 	}
 	if err != nil {
-		t.Logf("FIGURE the memory of the witness is NOT limited: %v", err)
+		t.Logf("FIGURE the witness's memory is NOT limited: %v", err)
 		return nil
 	}
 	return []string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, group}
@@ -217,7 +217,7 @@ func readPeakMemory(t *testing.T, m *loopback.Member) int64 {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", m.PID()))
 	if err != nil {
-		t.Fatalf("%s does not run: %v", m.Name, err)
+		t.Fatalf("%s is not running: %v", m.Name, err)
 	}
 	_, line, _ := strings.Cut(string(text), "VmHWM:")
 	var kibibytes int64

@@ -110,7 +110,7 @@ func (b *boundary) restoreFrom(file string) {
 		b.t.Fatalf("restore: %d\n%s%s", code, out, errs)
 	}
 	b.startMember(first)
-	b.eventually("the restored member leads", func() error {
+	b.eventually("the restored member is the leader", func() error {
 		_, err := b.Leader(b.ctx)
 		return err
 	})
@@ -161,7 +161,7 @@ func TestEncryptedBackup(t *testing.T) {
 	runDocumented("age-keygen")
 	runDocumented("mailraft snapshot save - ")
 	if file, err := os.ReadFile(filepath.Join(dir, "backup.age")); err != nil || bytes.Contains(file, []byte(s.From)) {
-		t.Errorf("the backup is missing, or names the sender: %v", err)
+		t.Errorf("the backup is missing, or reveals the sender: %v", err)
 	}
 	b.loseAllMembers()
 	runDocumented("age -d ")

@@ -28,7 +28,7 @@ func TestDovecotCannotStoreMail(t *testing.T) {
 		b.cli("directory", "domain", "add", name+".test", "--any-mailbox", "--database", name)
 	}
 	b.cli("database", "set", "tested", "--test-mailbox", "mailraft-test@tested.test")
-	send := func(recipients ...string) { // only one member has mail, but a majority must find the fault
+	send := func(recipients ...string) { // only one member has mail, but a majority must detect the fault
 		for _, to := range recipients {
 			if err := smtp.SendMail(b.Members[1].SMTP, nil, "sender@example.test", []string{to}, []byte("Subject: hello\r\n\r\nbody\r\n")); err != nil {
 				t.Fatal(err)
@@ -63,14 +63,15 @@ func TestDovecotCannotStoreMail(t *testing.T) {
 	t.Logf("full disk: the other copy had the mail after %s", time.Since(begun))
 	b.awaitStatus(`^Copy b of tested on 127.0.0.1 is up but cannot store mail. tested is running on copy a.`)
 
-	// Each member has tested the first server after its repair, and each server before it was activated.
+	// Each member tested the first server after its repair, and each server before
+	// it was activated.
 	for d, most := range map[*dovecot]int{first: 2 * len(b.Members), second: len(b.Members)} {
 		if n := d.countStored("mailraft-test"); n == 0 || n > most {
 			t.Errorf("a server has %d test messages, expected 1 to %d", n, most)
 		}
 	}
 	if returned, _ := filepath.Glob(filepath.Join(b.mailDir(), "*", "sender", "new", "*")); len(returned) > 0 {
-		t.Errorf("%d messages were returned to their sender", len(returned))
+		t.Errorf("%d messages bounced", len(returned))
 	}
 }
 

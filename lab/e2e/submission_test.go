@@ -89,7 +89,7 @@ func TestSubmission(t *testing.T) {
 		send("550 5.7.1", "--server", p.internal, "--tls", "--tls-cert", filepath.Join(dir, "mx.pem"), "--tls-key", filepath.Join(dir, "mx.key"), "--from", "", "--to", trick)
 	}
 
-	runWithPassword(t, "new", exe, "user", "passwd", "--file", users, "anna@example.test") // without a restart of the member
+	runWithPassword(t, "new", exe, "user", "passwd", "--file", users, "anna@example.test") // without restarting the member
 	send(queued, append(tls(p.submission, "--to", "changed@far.example", "--auth", "PLAIN"), append(anna, "new")...)...)
 	auth.stop()
 	send("454 4.7.0 Temporary authentication failure", tls(p.dovecot, "--to", "wrong@far.example", "--auth", "PLAIN", "--from", "bob@example.test", "--auth-user", "bob", "--auth-password", "d0vecot")...)

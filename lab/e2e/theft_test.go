@@ -44,7 +44,7 @@ func (b *boundary) followSteps(with string, operator map[string]func(output stri
 		}
 	}
 	for command := range pending {
-		b.t.Fatalf("the steps lack the command %q", command)
+		b.t.Fatalf("the steps don't include the command %q", command)
 	}
 }
 
@@ -82,7 +82,8 @@ func TestStolenMemberIsLockedOut(t *testing.T) {
 	sender.Targets = []string{b.Members[0].SMTP, b.Members[1].SMTP}
 	stopSending := b.sendInBackground(sender)
 
-	// While inside, the thief can do all that root can do on a member.
+	// While they have access, the attacker can do anything that root can do on a
+	// member.
 	m3 := b.Members[2]
 	keys := map[string]tls.Certificate{
 		"the stolen member": b.loadKey(filepath.Join(m3.Dir, "identity")),
@@ -135,10 +136,10 @@ func TestStolenMemberIsLockedOut(t *testing.T) {
 	b.dropMember(m1)
 	state, newSecret := b.readDisk(m1)
 	if _, err := pki.OpenCA(state.CA, state.CAKey, secret); err == nil {
-		t.Error("the stolen secret opens the key of the new CA")
+		t.Error("the stolen secret decrypts the new CA's key")
 	}
 	if _, err := pki.OpenCA(state.CA, state.CAKey, newSecret); err != nil {
-		t.Errorf("the secret on the disk of m1 does not open the key of the new CA: %v", err)
+		t.Errorf("the secret on m1's disk does not decrypt the new CA's key: %v", err)
 	}
 }
 
@@ -158,10 +159,11 @@ func TestStolenClientIsLockedOut(t *testing.T) {
 	}
 	stolen := b.enrollClient("anna@laptop", b.newToken("client", "--max-uses", "1"))
 	if out, _ := b.runRemote(stolen, "", "boundary", "token", "--addr", addr); !strings.Contains(out, "cannot create a token for a member") {
-		t.Errorf("a client asks for the token of a member: %s", out)
+		t.Errorf("a client was allowed to request a member token: %s", out)
 	}
 
-	// The thief enrolls a client through another one, and removes that one to hide the way.
+	// The attacker uses one client to enroll another, then removes the first to
+	// cover their tracks.
 	between := b.enrollClient("between", invite(stolen, "client"))
 	root := b.enrollClient("root", invite(between, "client"))
 	runAs(stolen, "boundary", "client", "remove", "between")
@@ -173,7 +175,7 @@ func TestStolenClientIsLockedOut(t *testing.T) {
 	}
 	runAs(root, "directory", "domain", "add", "planted.test", "--next-hop", "smtp://127.0.0.1:1")
 	if out := b.cli("boundary", "events", "--made-by", "client:root"); !strings.Contains(out, "planted.test") {
-		t.Errorf("the events do not tell the client root from the user root:\n%s", out)
+		t.Errorf("the events don't distinguish the client root from the user root:\n%s", out)
 	}
 	b.awaitAccess(keys["the stolen client"], port.API)
 	held := b.holdConnection(keys["a planted client"], port.API)
@@ -188,7 +190,7 @@ func TestStolenClientIsLockedOut(t *testing.T) {
 	b.checkTokensRejected(tokens)
 	b.checkMailArrives()
 
-	// A token that was stolen before its use is revoked.
+	// Revoke a token that was stolen before it was used.
 	token := b.newToken("client")
 	b.cli("boundary", "revoke", b.cli("boundary", "tokens", "-o", "id"))
 	b.checkTokensRejected([]string{token})
@@ -220,7 +222,7 @@ func TestStolenPasswordIsLockedOut(t *testing.T) {
 	}
 	sessions := make([]*smtp.Client, len(logins))
 	for i, l := range logins {
-		b.eventually("the thief can send at "+l.addr, func() (err error) {
+		b.eventually("the attacker can send at "+l.addr, func() (err error) {
 			if sessions[i], err = l.open(t); err != nil {
 				return err
 			}
@@ -236,7 +238,7 @@ func TestStolenPasswordIsLockedOut(t *testing.T) {
 
 	for i, l := range logins {
 		refusal := l.begin(sessions[i])
-		if l.addr == withDovecot && refusal == nil { // its last answer counts for some seconds
+		if l.addr == withDovecot && refusal == nil { // its last response is cached for a few seconds
 			b.eventually("Dovecot is asked again", func() error {
 				if refusal = l.begin(sessions[i]); refusal == nil {
 					return errNotYet
@@ -245,10 +247,10 @@ func TestStolenPasswordIsLockedOut(t *testing.T) {
 			})
 		}
 		if reply := (*textproto.Error)(nil); !errors.As(refusal, &reply) || !strings.Contains(reply.Msg, "Reauthentication required") {
-			t.Errorf("the open session at %s gets %v", l.addr, refusal)
+			t.Errorf("the open session at %s got %v", l.addr, refusal)
 		}
 		if _, err := l.open(t); err == nil {
-			t.Errorf("the thief can log in at %s", l.addr)
+			t.Errorf("the attacker can log in at %s", l.addr)
 		}
 	}
 	owner := logins[0]
@@ -303,7 +305,7 @@ func (b *boundary) checkTokensRejected(tokens []string) {
 		member := enroll.Request{}
 		member.Member.ID, member.Member.Name, member.Member.Addr = 0x3333, "x3", "127.0.0.1:1"
 		for _, request := range []enroll.Request{member, {Client: rand.Text()}} {
-			b.eventually("the boundary judges an old token", func() error {
+			b.eventually("the cluster accepts or rejects an old token", func() error {
 				err := b.joinAs(request, b.t.TempDir(), b.replacePin(token, pin))
 				if err == nil {
 					b.t.Fatalf("an old token works for %+v", request)

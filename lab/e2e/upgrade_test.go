@@ -37,9 +37,9 @@ func TestRollingUpgrade(t *testing.T) {
 		if i == len(b.Members)-1 {
 			break
 		}
-		time.Sleep(2 * time.Second) // of load and of proposals that must be refused
+		time.Sleep(2 * time.Second) // run under load, with proposals that must be rejected
 		if b.hasNextEntry("m1") {
-			t.Errorf("after %d upgrades the log has an entry that some members do not know", i+1)
+			t.Errorf("after %d upgrades, the log has an entry that some members don't understand", i+1)
 		}
 		b.eventually(fmt.Sprintf("%d members are shown with the new format", i+1), func() error {
 			formats := map[uint64]int{}
@@ -58,17 +58,17 @@ func TestRollingUpgrade(t *testing.T) {
 	b.restartWith(b.Members[1], exe)
 	b.awaitUpgradeHint(false)
 	if out, err := b.CLI(t.Context(), "boundary", "finish-upgrade"); err == nil {
-		t.Errorf("the upgrade is finished while a member runs the old version: %s", out)
+		t.Errorf("the upgrade finished while a member was running the old version: %s", out)
 	}
 	b.restartWith(b.Members[1], next)
 	b.awaitUpgradeHint(true)
 	if b.hasNextEntry("m1") {
-		t.Error("the new format is used before the upgrade is finished")
+		t.Error("the new format was used before the upgrade finished")
 	}
 
 	b.Members[2].Stop()
 	if out, err := b.CLI(t.Context(), "boundary", "finish-upgrade"); err == nil {
-		t.Errorf("the upgrade is finished while a member is down: %s", out)
+		t.Errorf("the upgrade finished while a member was down: %s", out)
 	}
 	b.restartWith(b.Members[2], next)
 	b.eventually("the upgrade is finished when all members answer", func() error {
@@ -102,7 +102,7 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Errorf("unexpected last log line: %q", memberlog.LastLine(m))
 	}
 	if out, err := exec.Command(exe, "disk", "check", "--dir", m.Dir).CombinedOutput(); !strings.Contains(string(out), "too old") {
-		t.Errorf("the old version checks the data of the new one: %v\n%s", err, out)
+		t.Errorf("checking the new version's data with the old version: %v\n%s", err, out)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestDivergedMemberIsDetectedAndReplaced(t *testing.T) {
 	b.restartWith(m2, exe)
 	b.awaitAdvice(b.Members[0], "The state on m2 differs from m1, m3", "systemctl stop mailraft")
 	if out, err := b.CLI(b.ctx, "check"); err == nil {
-		t.Errorf("check does not fail: %s", out)
+		t.Errorf("check did not fail: %s", out)
 	}
 
 	m2.Stop()

@@ -64,7 +64,7 @@ func TestWitnessStandsInForDrainedMember(t *testing.T) {
 	b.awaitDrained(m2)
 	b.awaitLeader(m1)
 	if !hasAny(witness, c.send(10, m1)) {
-		t.Error("the witness does not stand in for the drained member")
+		t.Error("the witness did not stand in for the drained member")
 	}
 	m2.Stop()
 	missed := c.send(10, m1)
@@ -122,7 +122,7 @@ func (c *strictClient) send(n int, to ...*loopback.Member) (markers []string) {
 		m := to[i%len(to)]
 		marker, err := c.SendOnce(c.b.ctx, m.SMTP, int(c.next.Add(1)))
 		if err != nil {
-			c.b.t.Errorf("%s does not accept a message: %v", m.Name, err)
+			c.b.t.Errorf("%s did not accept a message: %v", m.Name, err)
 			return markers
 		}
 		markers = append(markers, marker)
@@ -142,7 +142,7 @@ func (c *strictClient) awaitUnusedWitness(witness *loopback.Member, members ...*
 			return
 		}
 	}
-	c.b.t.Error("the witness stores mail although both members run")
+	c.b.t.Error("the witness is storing mail although both members are running")
 }
 
 // checkStored checks, without waiting, that each member has all the messages on disk.
