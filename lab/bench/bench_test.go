@@ -97,10 +97,10 @@ func TestMessage(t *testing.T) {
 		_, _ = bufs.WriteTo(&b)
 		text := b.String()
 		if n := b.Len() - len(".\r\n"); size >= 1000 && (n < size-2 || n > size) {
-			t.Errorf("%d bytes, want %d", n, size)
+			t.Errorf("got %d bytes, want %d", n, size)
 		}
 		if bare := strings.ReplaceAll(text, "\r\n", ""); strings.ContainsAny(bare, "\r\n") {
-			t.Errorf("size %d: a bare CR or LF", size)
+			t.Errorf("size %d: message contains a bare CR or LF", size)
 		}
 		if i := strings.Index(text, "\r\n."); !strings.HasSuffix(text, "\r\n.\r\n") || i != len(text)-5 {
 			t.Errorf("size %d: ends at %d of %d", size, i, len(text))
@@ -136,7 +136,7 @@ func TestTable(t *testing.T) {
 	Table(&b, rows)
 	for _, want := range []string{"| 10 KB | 50 | Postfix | 200 (100 to 300) |", "| 10 KB | 50 | mailraft | 300 (200 to 600) |", "| 2.00 |"} {
 		if !strings.Contains(b.String(), want) {
-			t.Errorf("%q is not in\n%s", want, b.String())
+			t.Errorf("missing %q in:\n%s", want, b.String())
 		}
 	}
 }
@@ -154,7 +154,7 @@ func TestTableWithGaps(t *testing.T) {
 	}
 	for _, not := range []string{"| old |", "%!", "NaN"} {
 		if strings.Contains(b.String(), not) {
-			t.Errorf("%q is in\n%s", not, b.String())
+			t.Errorf("unexpected %q in:\n%s", not, b.String())
 		}
 	}
 }

@@ -23,7 +23,7 @@ func runWithCurve(curve func(minute int) int) *EnduranceRun {
 
 func TestSteadyGrowthFailsTheRun(t *testing.T) {
 	if runWithCurve(func(minute int) int { return 100 + minute }).checkGrowth() == nil {
-		t.Error("a leak of 1 % a minute is not noticed")
+		t.Error("a leak of 1 % a minute was not detected")
 	}
 }
 
@@ -73,6 +73,6 @@ func TestAServiceWithoutSamplesFailsTheRun(t *testing.T) {
 		delete(s.Values, "service_memory")
 	}
 	if c.checkGrowth() == nil {
-		t.Error("a resource that was never measured counts as constant")
+		t.Error("a resource that was never measured was reported as constant")
 	}
 }

@@ -37,7 +37,7 @@ func TestGeneratedMessagesNeedNoDotStuffing(t *testing.T) {
 			t.Fatalf("letter %d: %v", n, err)
 		}
 		if bytes.Contains(text, []byte("\n.")) {
-			t.Fatalf("letter %d has a line that begins with a dot", n)
+			t.Fatalf("message %d has a line that starts with a dot", n)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestScenarioFailsIfMailDoesNotArrive(t *testing.T) {
 	}()
 	s := Scenario{Messages: 3, Sessions: 1, Size: 1000, Recipients: 1}
 	if _, err := s.run(ctx, []string{addr}, mailboxes); err == nil {
-		t.Error("mail that was accepted but not delivered has a rate")
+		t.Error("got a rate for mail that was accepted but never delivered")
 	}
 }
 
@@ -114,17 +114,17 @@ func TestReportWritesPageChartAndReadme(t *testing.T) {
 	after := read(filepath.Join(root, "README.md"))
 	for _, figure := range []string{"**200 messages per second**", "2.0 times", "**8 ms**", "**0.6 s**"} {
 		if !strings.Contains(after, figure) {
-			t.Errorf("the README lacks %q", figure)
+			t.Errorf("the README is missing %q", figure)
 		}
 	}
 	if readmeFigures.ReplaceAllString(after, "") != readmeFigures.ReplaceAllString(before, "") {
-		t.Error("other lines of the README have changed")
+		t.Error("unrelated lines of the README changed")
 	}
 	if page := read(filepath.Join(root, "docs/development/benchmarks.md")); strings.Contains(page, "%!") {
 		t.Errorf("the page is badly formatted:\n%s", page)
 	}
 	if err := xml.Unmarshal([]byte(read(filepath.Join(root, "docs", "pictures", "benchmarks.svg"))), new(any)); err != nil {
-		t.Errorf("the chart is no XML: %v", err)
+		t.Errorf("the chart is not valid XML: %v", err)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestOnlyHealthyMailIsTimedDuringBacklog(t *testing.T) {
 		}
 	}
 	if all, timed := mailboxes.delivered(), mailboxes.deliveredTimed(); all != 2 || timed != 1 {
-		t.Errorf("%d of %d deliveries count, want 1 of 2", timed, all)
+		t.Errorf("%d of %d deliveries were counted, want 1 of 2", timed, all)
 	}
 	if err := session.sendTestMessage(testMessage{to: []string{"reader@" + throttlingDomain}}); err == nil {
 		t.Error("the newsletter is not throttled")

@@ -52,7 +52,7 @@ func TestOverlayRequiresExactlyOneMatch(t *testing.T) {
 		{"no/such/file.go", "x", "y"},
 	} {
 		if _, err := Overlay(t.TempDir(), e); err == nil {
-			t.Errorf("%+v is accepted", e)
+			t.Errorf("%+v was accepted, want an error", e)
 		}
 	}
 }

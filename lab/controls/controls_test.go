@@ -49,7 +49,7 @@ var controls = []control{
 	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.CompleteActive >= index"},
 		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
-	// The rules of a pair of Dovecots.
+	// The rules for a Dovecot pair.
 	{build.Edit{File: "mailhost/replication/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
 		[]string{"TestClassifyDistinguishesLossFromDeletion"}, "a lost file passes for a deletion"},
 	{build.Edit{File: "mailhost/replication/sync.go", Old: " && !j.isMassLoss(len(lost))", New: ""},
@@ -63,7 +63,7 @@ var controls = []control{
 	{build.Edit{File: "mailhost/replication/sync.go", Old: "err = j.merge(ctx, f)", New: "err = nil"},
 		[]string{"TestRandomHistoriesKeepTheGuarantees"}, "the last changes of a failed server are lost"},
 
-	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
+	// Known bugs in hashicorp/raft, listed in cluster/DESIGN.md.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
 		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},
 		[]string{"TestHeartbeatsDoNotUseFastPath"}, "hashicorp/raft #695"},
@@ -170,7 +170,7 @@ var outageControls = []control{
 	{build.Edit{File: "member/peering/greeter.go", Old: "range theirs.Unapplied {", New: "range theirs.Unapplied[:0] {"},
 		[]string{"TestForkIsFoundInTheUnappliedLog"}, "a copy with another history is elected, and replaces accepted mail"},
 
-	// The episodes of the simulation must notice a missing rule too.
+	// The simulation's episodes must also detect a missing rule.
 	{build.Edit{File: "cluster/replace.go", Old: "Store(stalled || crashed)", New: "Store(crashed)"},
 		[]string{"TestScenarios/slow-disk/leader"}, "a leader with a slow disk delays all mail"},
 	{build.Edit{File: "member/queue/detour.go", Old: "d.InterruptStalled(key)", New: ""},
@@ -204,7 +204,7 @@ var topologyControls = []control{
 	{build.Edit{File: "cluster/replica/close.go", Old: "u.markOverdue()", New: ""},
 		[]string{"TestStandInReplacesAPeerWhoseDiskHangs"}, "a shard of two refuses all mail while one of its disks hangs"},
 
-	// The simulation must notice a missing rule by looking at the content on the disks.
+	// The simulation must detect a missing rule by inspecting the disks.
 	{build.Edit{File: "cluster/repair/scan.go", Old: "if !r.mustStore(placement) {", New: "if false {"},
 		[]string{"TestSeeds"}, "each member fetches all mail"},
 	{build.Edit{File: "cluster/replica/standin.go", Old: "if u.r.NeedsNoStandIn(participants) {", New: "if false {"},
@@ -238,13 +238,13 @@ func removeChecks(t *testing.T, list []control) {
 			for _, test := range c.tests {
 				cmd := exec.Command("go", "-C", filepath.Join("../..", packageOfTest(c.edit.File, test)), "test",
 					"-vet=off", "-count=1", "-timeout=150s", "-overlay="+overlay, "-run=^"+test+"$")
-				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=8") // for TestScenarios; some harm shows only with every third seed
+				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=8") // for TestScenarios; some failures only show up with every third seed
 				if test == "TestSeeds" {
 					cmd.Env = append(cmd.Env, "SIM_SEEDS=2", "SIM_LENGTH=30s", "SIM_SHAPE=2x2+witness")
 				}
 				out, err := cmd.CombinedOutput()
 				if err == nil || !strings.Contains(string(out), "--- FAIL: "+test) && !strings.Contains(string(out), "panic:") {
-					t.Errorf("%s does not fail although %s: %v\n%.3000s", test, c.harm, err, out)
+					t.Errorf("%s still passes even though %s: %v\n%.3000s", test, c.harm, err, out)
 				}
 			}
 		})

@@ -58,10 +58,10 @@ func (s *site) scanAsWebmail(host string) {
 
 	addresses := "127.0.0.1 127.0.0.2 ::1 ::ffff:127.0.0.1 192.0.2.11 192.0.2.12 192.0.2.99 2001:db8::11 2001:db8::12"
 	if open := s.runScript(host, asWebmail+scanPorts(addresses)); open != "" {
-		s.t.Errorf("www-data on %s reaches %s", host, open)
+		s.t.Errorf("www-data on %s can reach %s", host, open)
 	}
 
-	s.runScript(host, asWebmail+"curl -sSf -o /dev/null http://127.0.0.1:8125/metrics") // as a local monitoring does
+	s.runScript(host, asWebmail+"curl -sSf -o /dev/null http://127.0.0.1:8125/metrics") // as local monitoring would
 	s.runScript(other, "ip address delete 192.0.2.99/24 dev host0")
 }
 
@@ -79,7 +79,7 @@ func (s *site) scanFromContainer() {
 		nsenter --net=/run/netns/box `+scanPorts("192.0.2.11 192.0.2.12")+`
 		nft delete table ip box && ip netns delete box`)
 	if open != "" {
-		s.t.Errorf("a container reaches %s", open)
+		s.t.Errorf("a container can reach %s", open)
 	}
 }
 
@@ -96,7 +96,7 @@ func (s *site) spoofClientAddress() {
 	}
 
 	if strings.Contains(s.readLog("host1", "dovecot"), "rip=203.0.113.8") {
-		s.t.Error("Dovecot believes the address that www-data names")
+		s.t.Error("Dovecot trusted the address that www-data supplied")
 	}
 }
 
@@ -109,7 +109,7 @@ func (s *site) keepSessionOverFlush() {
 		nft flush ruleset && echo >&5 && head -n 1 <&4
 		systemctl restart nftables mailraft-firewall && echo >&5 && cat <&4`)
 	if !strings.HasPrefix(reply, "220 ") || strings.Contains(reply, "\n250 ") {
-		s.t.Errorf("www-data got these replies of LMTP, want only the greeting:\n%s", reply)
+		s.t.Errorf("www-data got these LMTP replies, want only the greeting:\n%s", reply)
 	}
 }
 
@@ -121,7 +121,7 @@ func (s *site) tryBlockingSelfTest() {
 			[ -r $path -a ! -S $path -a ! -p $path ] && exec {file}<$path && flock --wait 10 $file; done; echo; read'
 		read <&${COPROC[0]} && mailraft dovecot setup && echo >&${COPROC[1]}`)
 	if err != nil {
-		s.t.Errorf("www-data keeps the rehearsal from running: %v", err)
+		s.t.Errorf("www-data blocked the self-test: %v", err)
 	}
 }
 
@@ -135,7 +135,8 @@ func (s *site) hijackPorts() {
 	}
 	s.writeFile("host2", "/tmp/thief.pl", string(thief))
 
-	// Root knocks twice, because only the second connection finds the queue full. Postfix must use the other member.
+	// Root connects twice, because only the second connection finds the backlog
+	// full. Postfix must use the other member.
 	ports := strings.TrimPrefix(internalPorts, "24 925 ") + " 4190 8125"
 	taken := s.runScript("host2", `
 		systemctl stop mailraft-host mailraft-haproxy dovecot mailraft
@@ -148,12 +149,12 @@ func (s *site) hijackPorts() {
 		echo >&5 && sort -u <&4 | xargs
 		systemctl start mailraft dovecot mailraft-haproxy mailraft-host`)
 	if taken != "" {
-		s.t.Errorf("www-data got connections on the ports %s", taken)
+		s.t.Errorf("www-data received connections on ports %s", taken)
 	}
 
 	s.awaitDelivery()
 	if s.runScript("host1", "doveadm search -u anna@example.org mailbox INBOX subject code-4711") == "" {
-		s.t.Error("the mailbox lacks the message that was sent while www-data had the port of the member")
+		s.t.Error("the message that was sent while www-data held the member's port is missing")
 	}
 }
 
@@ -171,7 +172,7 @@ func (s *site) scanAsMonitoring() {
 		}
 	}
 	if got := strings.Join(open, " "); got != "8125" {
-		s.t.Errorf("the monitoring reaches the ports %q, want only 8125", got)
+		s.t.Errorf("the monitoring host can reach ports %q, want only 8125", got)
 	}
 
 	s.typeCommand("client", "ip address delete "+monitoring+"/24 dev hosts")
@@ -181,19 +182,19 @@ func (s *site) scanAsMonitoring() {
 // anything that worked before, whether it's mail delivery or one of the site's
 // own listeners.
 func (s *site) checkFirewallKeepsConnectivity() {
-	// With this setting, no answer of a listener has an owner.
+	// With this setting, a listener's SYN-ACKs have no owner.
 	out := s.typeCommand("host2", `systemctl stop mailraft-host && mv /etc/mailraft/firewall.nft /root && nft flush ruleset &&
 		sysctl -qw net.ipv4.tcp_syncookies=2 && ! mailraft host firewall && ! nft list table inet mailraft &&
 		sysctl -qw net.ipv4.tcp_syncookies=1`)
 	if !strings.Contains(out, "from port 2525") {
-		s.t.Error("the command does not name the path that it would cut")
+		s.t.Error("the command doesn't mention the path that it would block")
 	}
 
 	const listener = "service lmtp {\n inet_listener own {\n port = 24\n address = localhost\n }\n}\n"
 	s.writeFile("host2", "/etc/dovecot/conf.d/99-own.conf", listener)
 	s.typeCommand("host2", "mailraft host firewall")
 	if open := s.runScript("host2", asWebmail+scanPorts("127.0.0.1 192.0.2.11 192.0.2.12")); open != "127.0.0.1:24" {
-		s.t.Errorf("a client of the site's own listener reaches %q, want only that listener", open)
+		s.t.Errorf("a client of the site's own listener can reach %q, want only that listener", open)
 	}
 	s.typeCommand("host2", "rm /etc/dovecot/conf.d/99-own.conf && mailraft host firewall && systemctl start mailraft-host")
 }
@@ -226,7 +227,7 @@ func (s *site) guessThroughOtherServer() {
 	s.awaitLogin(ipv4)
 	s.awaitClosed(ipv6, "anna@example.org:secret")
 
-	// The users of a webmail mistype their passwords, too.
+	// Webmail users mistype their passwords too.
 	for _, address := range []string{"127.0.0.1", "192.0.2.12"} {
 		s.typeCommand("host2", "for try in 1 2; do curl -s --user anna@example.org:wrong imap://"+address+"/ & done; wait")
 	}
@@ -241,7 +242,7 @@ func (s *site) guessThroughOtherServer() {
 		return err
 	})
 
-	// A server that fails cannot say that its bans have ended.
+	// A failed server can't report that its bans have expired.
 	s.awaitClosed(ipv6, "anna@example.org:secret")
 	s.typeCommand("host1", "systemctl stop mailraft-host && systemctl disable --now fail2ban")
 	s.awaitLogin(ipv6)
@@ -256,7 +257,7 @@ func (s *site) awaitClosed(address, login string) {
 	retry(s.t, func() error {
 		curl := exec.Command("curl", "-ksS", "--user", login, "imaps://"+address+"/")
 		if out, _ := curl.CombinedOutput(); curl.ProcessState.ExitCode() != cannotConnect {
-			return fmt.Errorf("the client still reaches %s: %s", address, out)
+			return fmt.Errorf("the client can still reach %s: %s", address, out)
 		}
 		return nil
 	})

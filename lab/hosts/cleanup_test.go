@@ -112,7 +112,7 @@ func (d *drills) restoreFileBackup() {
 	out := d.typeCommand("host1", withTime.Replace(blocks[2]))
 	request := regexp.MustCompile(`request (\d+)`).FindStringSubmatch(out)
 	if request == nil {
-		d.t.Fatal("the output names no resubmit request")
+		d.t.Fatal("the output doesn't mention a resubmit request")
 	}
 	d.runBlock("host1", strings.Replace(blocks[3], "show 8", "show "+request[1], 1))
 	d.awaitEachOnce("host1", d.inbox)

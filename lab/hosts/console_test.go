@@ -47,7 +47,7 @@ func (a *administrator) awaitConsole(host string) {
 		defer reply.Body.Close()
 		text, err := io.ReadAll(reply.Body)
 		if reply.StatusCode != http.StatusOK || !strings.Contains(string(text), "Logged in as anna") {
-			return fmt.Errorf("the console answers %s:\n%s", reply.Status, text)
+			return fmt.Errorf("the console responded with %s:\n%s", reply.Status, text)
 		}
 		return err
 	})

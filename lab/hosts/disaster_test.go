@@ -115,7 +115,7 @@ func (d *drills) recoverAndRejoin() {
 	d.typeCommand("host1", "systemctl stop mailraft") // its Dovecot keeps serving users
 	d.awaitOnHost("host2", recoverNow+" | grep '192.0.2.11 is still responding'")
 	if d.runScript("host2", readPID) != pid {
-		d.t.Error("a refused recovery has restarted the member")
+		d.t.Error("a rejected recovery restarted the member")
 	}
 
 	d.cutPower("host1")
@@ -231,7 +231,7 @@ func (d *drills) recoverAndReplace() {
 
 	debianHosts(d.t, "", "start", "host1")
 	if open := d.runScript("host1", scanPorts("host2 "+server)); open != "" {
-		d.t.Errorf("the lost server reaches %s", open)
+		d.t.Errorf("the lost server can reach %s", open)
 	}
 	d.cutPower("host1")
 

@@ -142,7 +142,7 @@ func (s *site) replacePassiveDisk() {
 func (s *site) rebuildServerWithLastCopy() {
 	s.typeCommand("host1", "mailraft database activate DB1 --copy a")
 	s.typeCommand("host2", "systemctl stop dovecot mailraft-host mailraft && umount --lazy /var/vmail")
-	s.typeCommand("host1", pauseSync) // it would notice the empty server, unless it was lost with it
+	s.typeCommand("host1", pauseSync) // it would notice the empty server, unless it was lost too
 	s.awaitDatabase("copy b is dead", func(db api.Database) bool { return db.LookupCopy("b").IsDead() })
 	s.typeCommand("host2", "systemctl start dovecot")
 	s.awaitDatabase("copy b answers", func(db api.Database) bool { return db.LookupCopy("b").IsHealthy() })

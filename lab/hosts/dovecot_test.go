@@ -153,7 +153,7 @@ func (m *mailboxes) loseDisk(host, copy string) {
 	m.typeCommand(host, "systemctl stop dovecot mailraft-host && sed -i /mailraft/d /etc/dovecot/dovecot.conf && "+
 		"rm -rf /etc/dovecot/mailraft /var/lib/dovecot/* /var/lib/mailraft-dovecot /home/*/Maildir /home/*/mailraft-* && systemctl start dovecot")
 	if host == mbx1 {
-		// The name of the certificate has the name of the machine.
+		// The certificate's name includes the machine's name.
 		m.runBlock("host1", strings.ReplaceAll(m.Section("A mailbox server has lost its disk")[0], "@mbx1", "@"+mbx1))
 	}
 	for line := range strings.Lines(m.Block("--doveadm-port")) {
@@ -259,7 +259,7 @@ func (m *mailboxes) awaitDatabase(what string, isMet func(api.Database) bool) {
 			err = json.Unmarshal([]byte(out), &answer)
 		}
 		if err != nil || !isMet(answer.Item) {
-			time.Sleep(time.Second) // the service needs the processor more
+			time.Sleep(time.Second) // leave the CPU to the service
 			return fmt.Errorf("still waiting until %s (error: %v)\n%s", what, err, out)
 		}
 		return nil
@@ -295,7 +295,7 @@ func (m *mailboxes) awaitDelivery() {
 	retry(m.t, func() error {
 		out, err := tryDebianHosts("", "run", "host2", "--", "sh", "-c", "mailraft resubmit list && mailraft message list --recipient anna@example.org")
 		if err != nil || !strings.HasPrefix(out, "0 open requests") || !strings.Contains(out, "\n0 messages") {
-			return fmt.Errorf("mail to anna is not delivered yet: %w\n%s", err, out)
+			return fmt.Errorf("anna's mail hasn't been delivered yet: %w\n%s", err, out)
 		}
 		return nil
 	})
@@ -309,7 +309,7 @@ func (m *mailboxes) checkInbox(host string) {
 	m.awaitDelivery()
 	retry(m.t, func() error {
 		if subjects, err := readSubjects(host); err != nil || !slices.Equal(subjects, m.inbox) {
-			return fmt.Errorf("anna finds %q on %s, want %q: %w", subjects, host, m.inbox, err)
+			return fmt.Errorf("anna has %q on %s, want %q: %w", subjects, host, m.inbox, err)
 		}
 		return nil
 	})

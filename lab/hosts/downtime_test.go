@@ -86,7 +86,8 @@ func measureDowntimes(s *site) {
 			s.step(set.name+", "+string(event), func() {
 				prepared.Do(set.prepare)
 
-				// Users return only after a reboot, so the servers take turns in the other events.
+				// Users only fail back after a reboot, so the servers take turns in the other
+				// events.
 				var seconds []float64
 				var all loginAttempts
 				for range set.runs {
@@ -119,7 +120,8 @@ func (s *site) measureDowntime(whole *testing.T, set downtimeSetup, event disrup
 	stopLogins, stopWriting := s.logInSteadily(entrance, interval), s.writeSteadily(survivor)
 	time.Sleep(steadyTime + rand.N(time.Second)) // otherwise each event would coincide with the start of a login
 
-	// Nothing can save a login that is in flight on a host at the moment when that host loses its power or the address.
+	// A login that's in flight when its host loses power or the address is bound to
+	// fail.
 	began := time.Now()
 	var brokenAt time.Time
 	switch event {
@@ -131,7 +133,7 @@ func (s *site) measureDowntime(whole *testing.T, set downtimeSetup, event disrup
 		}
 	case ordinaryReboot:
 		if set.usesSharedAddress {
-			_, _ = tryDebianHosts("", "run", active, "--", "poweroff") // the shutdown may end this command
+			_, _ = tryDebianHosts("", "run", active, "--", "poweroff") // the shutdown may kill this command
 			s.awaitOnHost(survivor, "ip address | grep -F "+sharedAddress+"/")
 			brokenAt = time.Now()
 		}
@@ -147,7 +149,7 @@ func (s *site) measureDowntime(whole *testing.T, set downtimeSetup, event disrup
 	subjects, attempts := stopWriting(), stopLogins()
 
 	for _, failed := range attempts.failures() {
-		s.t.Logf("a login has failed: %v", failed)
+		s.t.Logf("login failed: %v", failed)
 		if failed.began.After(brokenAt) {
 			whole.Errorf("%s, %s: a login should have succeeded: %v", set.name, event, failed)
 		}
@@ -155,7 +157,7 @@ func (s *site) measureDowntime(whole *testing.T, set downtimeSetup, event disrup
 	downtime := attempts.longestGap()
 	s.t.Logf("%s of %s at %s: %.1f s", event, active, began.Format("15:04:05.000"), downtime.Seconds())
 
-	// Only after a power cut may changes be missing until the server returns.
+	// Changes may only be missing after a power failure, until the server returns.
 	if event != powerFailure {
 		s.awaitEachOnce(survivor, subjects)
 	}

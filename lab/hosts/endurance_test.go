@@ -41,7 +41,8 @@ func TestEndurance(t *testing.T) {
 	stopTeam := runInBackground(t, e.writeToTeam)
 	defer stopTeam()
 
-	// The programs of mbx1 restart only at first, so that leaks of its member and of the service can show.
+	// mbx1's processes only restart early in the run, so that leaks in its member
+	// and the replication service have time to show.
 	events := []func(){
 		e.loseServerForGood,
 		e.cutPower, e.rebootActive, e.loseFileOfPassiveMailbox,
@@ -56,10 +57,10 @@ func TestEndurance(t *testing.T) {
 		event()
 		e.settle()
 		if missing := e.users.audit(time.Now()); missing != nil {
-			t.Errorf("both servers run, but these changes are missing: %q", missing)
+			t.Errorf("both servers are running, but these changes are missing: %q", missing)
 		}
 		e.auditTeam()
-		t.Logf("event %d has ended after %s", i+1, time.Since(e.began).Round(time.Second))
+		t.Logf("event %d finished after %s", i+1, time.Since(e.began).Round(time.Second))
 	}
 	time.Sleep(time.Until(e.began.Add(length)))
 	stopSampling()
@@ -96,7 +97,8 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	e := &endurance{site: &site{mailboxes: &mailboxes{administrator: a, Page: readSitePages(t)}}, users: newUsers(t)}
 	e.packages, e.team.accepted = packageDir, map[string]time.Time{}
 	e.install(packageDir)
-	// Mail that is sent again counts as delivered again. With a failover within each slack, none would ever leave the Safety Net.
+	// Resubmitted mail counts as newly delivered. With a failover in every slack
+	// period, no mail would ever leave the Safety Net.
 	for _, server := range servers {
 		e.typeCommand("host1", "mailraft database copy set DB1 "+server.copy+" --replication-slack 5m")
 	}
@@ -149,7 +151,7 @@ func (e *endurance) loseServerForGood() {
 	e.typeCommand("host2", "postconf -e defer_transports=mailraft && postfix reload")
 	e.await("mail waits in Postfix", "host2", "test $(postqueue -j | wc -l) -ge 20")
 
-	// The mail of the last five seconds is not promised to survive.
+	// Mail from the last five seconds isn't guaranteed to survive.
 	e.typeCommand("host2", "postconf -e master_service_disable=inet && postfix reload && sleep 10")
 	waiting := strings.TrimSpace(e.typeCommand("host2", "postqueue -j | wc -l"))
 	certificate := debianHosts(e.t, "", "run", "host2", "--", "sh", "-c", "tar -chC /etc/dovecot private | base64")
@@ -187,7 +189,7 @@ func (e *endurance) rebootActive() {
 		debianHosts(e.t, "", "start", server.host)
 	})
 	if move.Missing > 0 {
-		e.t.Errorf("users miss %d changes after a reboot", move.Missing)
+		e.t.Errorf("users lost %d changes in a reboot", move.Missing)
 	}
 }
 
@@ -203,7 +205,7 @@ func (e *endurance) switchOver() {
 	command := fmt.Sprintf("mailraft database activate --force --away-from 192.0.2.%d", 11+e.active) // one mailbox always fails
 	defer e.typeCommand("host1", "mailraft database resume-activation DB1 --copy "+servers[e.active].copy)
 	if move := e.failOver("Planned switchover", func() { e.typeCommand("host1", command) }); move.Missing > 0 {
-		e.t.Errorf("users miss %d changes after a planned switch", move.Missing)
+		e.t.Errorf("users lost %d changes in a switchover", move.Missing)
 	}
 }
 
@@ -227,7 +229,7 @@ func (e *endurance) interruptUsers(name string, next int, cause func()) bench.Mo
 	e.awaitResubmissions(host)
 	missing := e.users.audit(caused)
 	move.Missing = len(missing)
-	e.t.Logf("%+v; all mail is there after %s; missing changes: %q", move, time.Since(began).Round(time.Second), missing)
+	e.t.Logf("%+v; all mail was back after %s; missing changes: %q", move, time.Since(began).Round(time.Second), missing)
 	e.report.Moves = append(e.report.Moves, move)
 	return move
 }
@@ -291,14 +293,14 @@ func (e *endurance) await(what, host, command string) {
 		}
 		if time.Now().After(deadline) {
 			status, _ := tryDebianHosts("", "run", host, "--", "mailraft", "status")
-			e.t.Fatalf("want that %s: %v\n%s", what, err, status)
+			e.t.Fatalf("timed out waiting until %s: %v\n%s", what, err, status)
 		}
 	}
 }
 
 func (e *endurance) awaitResubmissions(host string) {
 	e.t.Helper()
-	e.await("all mail was sent again", host, `open=$(mailraft resubmit list -o id) && test -z "$open"`)
+	e.await("all mail has been resubmitted", host, `open=$(mailraft resubmit list -o id) && test -z "$open"`)
 }
 
 // settle waits until the site can survive the next fault.
@@ -322,7 +324,7 @@ func (e *endurance) awaitEmptyQueues() {
 func (e *endurance) compareServers() {
 	const list = "set -o pipefail; doveadm -f tab fetch -u 'user*' 'mailbox uid hdr.message-id' all | sort | sha256sum"
 	if e.typeCommand("host1", list) != e.typeCommand("host2", list) {
-		e.t.Error("the passive server is reported complete, but differs from the active one")
+		e.t.Error("the passive server is reported as in sync, but differs from the active one")
 	}
 }
 

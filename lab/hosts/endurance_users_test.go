@@ -188,7 +188,7 @@ func (s *users) send(u *user) {
 		}
 		time.Sleep(time.Second)
 	}
-	s.t.Errorf("no server accepts #%d: %v", l.number, err)
+	s.t.Errorf("no server accepted #%d: %v", l.number, err)
 }
 
 func (s *users) sendTo(host string, l *trackedMessage, text []byte) error {
@@ -216,7 +216,7 @@ func (s *users) sendTo(host string, l *trackedMessage, text []byte) error {
 	if err := data.Close(); err != nil {
 		return err
 	}
-	_ = c.Quit() // the letter is accepted already
+	_ = c.Quit() // the message has already been accepted
 	return nil
 }
 
@@ -458,7 +458,7 @@ func (s *users) auditEverything() {
 		mailbox := s.read(u, mailuser.ReadOptions{WithText: true})
 		s.update(func() {
 			for _, d := range mailuser.Audit(mailbox.Without("Sent"), s.expectMail(u, (*trackedMessage).expectIfAccepted)) {
-				s.t.Errorf("%s %v; Postfix has accepted it", u.address, d)
+				s.t.Errorf("%s %v; Postfix accepted it", u.address, d)
 			}
 		})
 		if u.cacheDir != "" {
@@ -492,8 +492,9 @@ SyncState *
 // rely on UIDs never being reused.
 func (s *users) runClients(u *user) error {
 	host := servers[rand.IntN(2)].host
-	// mpop 1.4.18 writes without end if its session is closed in the middle of a message, as in a switch.
-	// It keeps a list of UIDs for each host, so the list is renamed. Its path is absolute, because mpop changes its directory.
+	// mpop 1.4.18 writes endlessly if its session is closed in the middle of a
+	// message, as in a switchover. It keeps a UID list per host, so we rename the
+	// list. The path must be absolute, because mpop changes its working directory.
 	script := `ulimit -c 0 && ulimit -f 100000 &&
 		mkdir -p imap pop/cur pop/new pop/tmp && cat >mbsyncrc && mbsync --quiet --config mbsyncrc all &&
 		touch uidls && sed -i "s/ host[12] / $0 /" uidls &&
@@ -503,7 +504,7 @@ func (s *users) runClients(u *user) error {
 	cmd.Dir = u.cacheDir
 	cmd.Stdin = bytes.NewReader(fmt.Appendf(nil, mbsyncSettings, host, u.address, s.certificates, u.cacheDir))
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("the mail programs of %s: %w\n%s", u.address, err, out)
+		return fmt.Errorf("mail clients of %s: %w\n%s", u.address, err, out)
 	}
 	return nil
 }
@@ -519,7 +520,7 @@ func (s *users) checkClients(u *user, mailbox mailuser.Mailbox) {
 		for _, m := range folder.Messages {
 			stored[m.Number]++
 			if folder.Name == "INBOX" && fetched[m.Number] == nil {
-				s.t.Errorf("mpop has missed #%d of %s", m.Number, u.address)
+				s.t.Errorf("mpop missed #%d of %s", m.Number, u.address)
 			}
 		}
 
@@ -527,7 +528,7 @@ func (s *users) checkClients(u *user, mailbox mailuser.Mailbox) {
 			cached[number] = len(files)
 		}
 		if !maps.Equal(cached, stored) {
-			s.t.Errorf("mbsync has in %s of %s\n%v\nand the server\n%v", folder.Name, u.address, cached, stored)
+			s.t.Errorf("in %s of %s, mbsync has\n%v\nbut the server has\n%v", folder.Name, u.address, cached, stored)
 		}
 	}
 }

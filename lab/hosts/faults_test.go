@@ -28,7 +28,8 @@ type hostFault struct {
 }
 
 var hostFaults = []hostFault{
-	// Each failover sends ten minutes of mail again, so these are quickest on a new site.
+	// Each failover resubmits ten minutes of mail, so these run fastest on a new
+	// site.
 	{name: "ten power cuts", failovers: 10, inject: (*faultySite).cutPowerTenTimes},
 
 	{name: "pause of 4 seconds", inject: func(f *faultySite) { f.suspendActive("pause", 4) }},
@@ -81,7 +82,7 @@ func injectFaults(t *testing.T, release string) {
 	}
 
 	f := &faultySite{&endurance{site: newSite(t), users: newUsers(t)}}
-	f.users.all = f.users.all[usersWithClients-1:][:3] // the first of these has mail programs
+	f.users.all = f.users.all[usersWithClients-1:][:3] // the first of these runs mail clients
 	f.users.messageEvery, f.users.changeEvery = 3*time.Second, 3*time.Second
 	f.install(packages + "/this")
 	f.users.createFolders()
@@ -116,7 +117,7 @@ func (f *faultySite) survive(fault hostFault) {
 	f.compareServers()
 
 	accepted, changes := f.users.count()
-	f.t.Logf("the audit has covered %d accepted messages and %d changes", accepted, changes)
+	f.t.Logf("the audit covered %d accepted messages and %d changes", accepted, changes)
 }
 
 func (f *faultySite) activeHost() string  { return servers[f.active].host }

@@ -38,7 +38,7 @@ func (s *site) queryWitness() {
 	const ask = "curl -so /dev/null -w '%{http_code} ' http://192.0.2.13:8125/"
 	path := "active/DB1/" + copyOn(s.findServer(true))
 	if got := s.runScript("host1", "for path in "+path+" metrics readyz v1/status; do "+ask+"$path; done"); got != "200 404 404 404" {
-		s.t.Errorf("the witness answers a server with %s", got)
+		s.t.Errorf("the witness responded to a server with %s", got)
 	}
 	s.typeCommand("client", "! "+ask+path)
 }
@@ -65,7 +65,7 @@ func (s *site) restartServices() {
 	s.awaitOnHost(active, "systemctl is-active dovecot && test $(systemctl is-active mailraft-restart) = inactive")
 	s.awaitStandby()
 	if now := s.showDatabase(); now.Activation != before {
-		s.t.Errorf("the users have moved: %+v", now)
+		s.t.Errorf("the users were moved: %+v", now)
 	}
 }
 
@@ -85,10 +85,10 @@ func (s *site) isolatePostfix() {
 	began := time.Now()
 	s.typeCommand(passive, "echo | sendmail carl@example.org")
 	s.awaitOnHost(passive, "sleep 1; ! postqueue -j | grep carl@")
-	s.t.Logf("the mail has left Postfix %.0f s after the end of the cut", time.Since(began).Seconds())
+	s.t.Logf("the mail left Postfix %.0f s after the partition healed", time.Since(began).Seconds())
 
 	if tries := s.runScript(passive, "journalctl -b -t postfix/smtp -t postfix/error | grep -c 'to=<outgoing@'"); tries != "1" {
-		s.t.Errorf("Postfix has tried the outgoing message %s times", tries)
+		s.t.Errorf("Postfix tried to send the outgoing message %s times", tries)
 	}
 	s.typeCommand(passive, "postsuper -d ALL")
 }
@@ -108,7 +108,7 @@ func (s *site) cutLinkToLeader() {
 	s.awaitActive(copyOn(passive))
 	retry(s.t, func() error {
 		if session.Noop().Wait() == nil {
-			return errors.New("the replaced server keeps its session")
+			return errors.New("the formerly active server kept its session")
 		}
 		return nil
 	})
@@ -175,7 +175,7 @@ func (s *site) rebootWithFullPeerDisk() {
 	s.typeCommand(passive, "rm /var/vmail/filler")
 	s.expectActiveAfterCheck(active)
 	if got := s.showDatabase().Activation; got != before {
-		s.t.Errorf("the users have moved %d times", got-before)
+		s.t.Errorf("the users were moved %d times", got-before)
 	}
 
 	// A later reboot must find the mail on the ordinary disk.
@@ -199,7 +199,7 @@ func (s *site) endWaitForReboot() {
 	st := s.awaitStatus("users who wait", isDead)
 	i := slices.IndexFunc(st.Actions, func(a api.Action) bool { return strings.HasPrefix(a.Label, "To stop waiting") })
 	if i < 0 {
-		s.t.Fatalf("the remedies are %v", st.Actions)
+		s.t.Fatalf("the suggested fixes are %v", st.Actions)
 	}
 
 	s.typeCommand(passive, "chmod 700 "+home+" && "+st.Actions[i].Command)
@@ -239,7 +239,7 @@ func (s *site) rebootSuspendedServer() {
 	})
 	s.awaitInSync(copyOn(passive))
 	if db := s.showDatabase(); db.LookupCopy(copyOn(passive)).Suspended == nil {
-		s.t.Error("the boot has ended the suspension of the administrator")
+		s.t.Error("booting cleared the administrator's suspension")
 	}
 	s.typeCommand(passive, "mailraft database resume-activation DB1 --copy "+copyOn(passive))
 }

@@ -164,7 +164,7 @@ func (s *installedSite) passPreflight() {
 		out := s.typeCommand("host1", "! "+s.Block("mailraft host init"))
 		for _, failure := range append(s.failures, fmt.Sprintf("%d preflight check", len(s.failures))) {
 			if !strings.Contains(out, failure) {
-				s.t.Errorf("the first command does not say %q", failure)
+				s.t.Errorf("the first command's output is missing %q", failure)
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func (s *installedSite) passPreflight() {
 		count++
 	}
 	if row := s.guide.Line("| " + s.name); strings.Split(row, "|")[2] != fmt.Sprintf(" %d ", count) {
-		s.t.Errorf("the site needs %d changes by hand, but the guide has another number", count)
+		s.t.Errorf("the site needs %d manual changes, but the guide gives a different number", count)
 	}
 }
 
@@ -209,7 +209,7 @@ func (s *installedSite) loseFirstServer() {
 	debianHosts(s.t, "", "kill", "host1")
 	s.awaitActive("b")
 	s.awaitLogin("host2")
-	s.typeCommand("host2", "truncate -s 0 "+errorLog) // the cut may have interrupted a synchronization
+	s.typeCommand("host2", "truncate -s 0 "+errorLog) // the power failure may have interrupted a sync
 	s.awaitDelivery()
 	s.use("host2", "cut")
 
@@ -224,7 +224,7 @@ func (s *installedSite) loseFirstServer() {
 }
 
 func (s *installedSite) uninstall() {
-	if !s.hasSystemUsers { // the way back refuses while an account is disabled
+	if !s.hasSystemUsers { // disconnecting fails while an account is disabled
 		s.typeOnServers(`sqlite3 -cmd ".timeout 60000" /etc/mail.db "update users set is_active = 1"`)
 		s.awaitDatabase("the enabled account is copied", func(db api.Database) bool {
 			return db.LookupCopy("a").Replication.Exceptions == nil
@@ -250,7 +250,7 @@ func (s *installedSite) updatePanel(active string) {
 	host := passiveFor[active]
 	s.expectNoErrors()
 	s.typeCommand(host, "sh update")
-	s.typeCommand(host, "echo Subject: update-of-"+host+" | sendmail anna@example.org") // port 25 defers, because it asks Dovecot
+	s.typeCommand(host, "echo Subject: update-of-"+host+" | sendmail anna@example.org") // port 25 defers mail, because it queries Dovecot
 	s.mail = append(s.mail, "INBOX update-of-"+host)
 	s.typeCommand(host, "mailraft host connect")
 
@@ -264,7 +264,7 @@ func (s *installedSite) checkLoginScript(host string) {
 	s.typeCommand(host, "truncate -s 0 /var/log/logins")
 	s.awaitLogin(host)
 	if out := s.typeCommand(host, "sort -u /var/log/logins"); out != "anna@example.org panel panel\n" {
-		s.t.Errorf("the script of the panel has recorded %q", out)
+		s.t.Errorf("the control panel's script recorded %q", out)
 	}
 }
 
@@ -280,10 +280,10 @@ func (s *installedSite) hijackFilterPort(host string) {
 		timeout 120 sh -c 'until ss -ltnH sport = :10025 | grep -q .; do sleep 1; done'`) // Postfix would defer mail for minutes
 
 	if !strings.Contains(out, "--confirm filter-www-data") {
-		s.t.Errorf("the command does not name the user that has the port of the filter:\n%s", out)
+		s.t.Errorf("the command doesn't name the user that holds the filter's port:\n%s", out)
 	}
 	if strings.Contains(out, "127.0.0.1:2525") {
-		s.t.Error("www-data reaches the member")
+		s.t.Error("www-data can reach the member")
 	}
 }
 
@@ -316,7 +316,8 @@ func (s *installedSite) sendToList(active string) {
 	s.typeOnServers(fmt.Sprintf(`seq -f "insert into users (name) values ('%s-%%g@example.org');" %d | `+
 		`sqlite3 -cmd ".timeout 60000" /etc/mail.db`, active, users))
 
-	// A repeated command restores the limit, and keeps a setting of the administrator.
+	// Rerunning the command restores the limit, and keeps the administrator's
+	// setting.
 	s.typeCommand(active, "mailraft directory next-hop set lmtp://192.0.2.11:924 --messages-max 50 --recipients-max 0")
 	s.typeCommand(passiveFor[active], "mailraft host connect")
 	s.typeCommand(active, "mailraft directory next-hop list lmtp://192.0.2.11:924 | grep 'recipients-max=1 messages-max=50'")
@@ -330,13 +331,13 @@ func (s *installedSite) sendToList(active string) {
 	s.awaitDelivery()
 
 	if ids := strings.Fields(s.typeCommand(active, "mailraft message list --state all -o id --subject "+subject)); len(ids) != 1 {
-		s.t.Errorf("the members store the message %d times, want 1", len(ids))
+		s.t.Errorf("the members stored the message %d times, want 1", len(ids))
 	}
 	fields := s.typeCommand(active, "doveadm -f tab fetch -u '"+active+"-*' hdr.delivered-to subject "+subject)
 	for n := 1; n <= users; n++ {
 		user := fmt.Sprintf("%s-%d@example.org", active, n)
 		if count := strings.Count(fields, user+"\t"+user+"\n"); count != 1 {
-			s.t.Fatalf("%s has the message with the own Delivered-To %d times, want 1:\n%s", user, count, fields)
+			s.t.Fatalf("%s has the message with their own Delivered-To %d times, want 1:\n%s", user, count, fields)
 		}
 	}
 }
@@ -540,7 +541,7 @@ func (s *installedSite) expectNoErrors() {
 		// The disabled account is logged once per start of the service, and the installation can start it twice.
 		log = strings.Replace(log, "doveadm(absent@example.org): Error: User doesn't exist", "", 2)
 		if found := loggedError.FindAllString(log, -1); found != nil {
-			s.t.Errorf("Dovecot on %s has logged:\n%s", host, strings.Join(found, "\n"))
+			s.t.Errorf("Dovecot on %s logged:\n%s", host, strings.Join(found, "\n"))
 		}
 	}
 }

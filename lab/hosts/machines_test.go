@@ -86,7 +86,8 @@ func buildPackages(dir string, names []string) error {
 		if err != nil {
 			return err
 		}
-		// The installed version of Go, and flags for which most packages are compiled already, save minutes.
+		// Save minutes by using the installed Go version, and flags for which most
+		// packages are already cached.
 		cmd := exec.Command("make", "packages", "ARCHITECTURES="+runtime.GOARCH, "FORMATS=deb", "PACKAGE_GO="+runtime.Version(),
 			"VERSION="+releases[name].version, "BUILDFLAGS=-overlay="+overlay)
 		cmd.Dir = "../.."
@@ -98,7 +99,7 @@ func buildPackages(dir string, names []string) error {
 		}
 		files, err := filepath.Glob("../../bin/packages/*.deb")
 		if err != nil || len(files) != 1 {
-			return fmt.Errorf("make has built %q instead of one package: %w", files, err)
+			return fmt.Errorf("make built %q, want one package: %w", files, err)
 		}
 		if out, err := exec.Command("cp", files[0], filepath.Join(dir, name)).CombinedOutput(); err != nil { // dir may be on another disk
 			return fmt.Errorf("copy the package: %w\n%s", err, out)

@@ -64,7 +64,7 @@ func (s mailboxServer) send(t *testing.T) (stop func()) {
 			return nil
 		})
 		if r := sender.Ledger.Rejections(); len(r) > 0 {
-			t.Errorf("%d messages were refused permanently, such as: %s", len(r), r[0])
+			t.Errorf("%d messages were rejected permanently, such as: %s", len(r), r[0])
 		}
 	}
 }

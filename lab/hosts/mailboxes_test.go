@@ -29,9 +29,9 @@ func protectMailboxes(t *testing.T, release, version string) {
 	before := a.commands
 	m.setUpPair()
 	m.runBlock("host1", m.Block("mailraft database add"))
-	t.Logf("the set-up took %d commands", a.commands-before)
+	t.Logf("setup took %d commands", a.commands-before)
 	if n := a.commands - before; n > maxPairCommands {
-		t.Errorf("the set-up took %d commands, want at most %d", n, maxPairCommands)
+		t.Errorf("setup took %d commands, want at most %d", n, maxPairCommands)
 	}
 	a.typeCommand("host1", "mailraft directory mailbox add anna@example.org --database DB1")
 	m.checkPrivileges()

@@ -65,7 +65,7 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 func newMovingSite(t *testing.T, packages string) *movingSite {
 	m := &movingSite{endurance: &endurance{site: newSite(t), users: newUsers(t), packages: packages}}
 	m.guide = page.Read(t, "install/debian-13").Replace("mbx2", newHost)
-	m.users.all = m.users.all[usersWithClients-1:][:3] // the first of these has mail programs
+	m.users.all = m.users.all[usersWithClients-1:][:3] // the first of these runs mail clients
 	m.users.messageEvery, m.users.changeEvery = 4*time.Second, 12*time.Second
 	return m
 }
@@ -145,7 +145,7 @@ func (m *movingSite) storeOldMail() {
 
 	retry(m.t, func() error { return m.users.runClients(reader) })
 	if m.cached = m.listCached(); len(m.cached) != oldLetters {
-		m.t.Fatalf("mbsync has fetched %q, want %d messages", m.cached, oldLetters)
+		m.t.Fatalf("mbsync fetched %q, want %d messages", m.cached, oldLetters)
 	}
 }
 
@@ -202,13 +202,13 @@ func (m *movingSite) checkPitfalls() {
 	} {
 		command := m.guide.Block(trap.command) + "true"
 		if !strings.Contains(m.typeCommand(oldHost, command), trap.finding) {
-			m.t.Fatalf("the command does not find %s", trap.finding)
+			m.t.Fatalf("the command did not detect %s", trap.finding)
 		}
 
 		m.typeCommand(newHost, "cd /etc/dovecot && "+trap.remedy)
 		m.typeCommand(newHost, "systemctl reset-failed dovecot && systemctl restart dovecot") // systemd limits quick restarts
 		if m.typeCommand(oldHost, command) != "" {
-			m.t.Fatal("the command still prints something after the remedy")
+			m.t.Fatal("the command still prints something after the fix")
 		}
 	}
 }
@@ -225,7 +225,7 @@ func (m *movingSite) addMailraft() {
 	m.publish(newHost)
 
 	if !strings.Contains(m.follow("host compare"), "different versions") {
-		m.t.Error("the comparison does not mention the different versions of Dovecot")
+		m.t.Error("the comparison doesn't mention the different Dovecot versions")
 	}
 }
 
@@ -247,7 +247,7 @@ func (m *movingSite) expectOtherMail(want ...string) {
 
 	slices.Sort(found)
 	if found = slices.Compact(found); !slices.Equal(found, want) {
-		m.t.Errorf("the page finds %q, want %q", found, want)
+		m.t.Errorf("the guide's command found %q, want %q", found, want)
 	}
 }
 
@@ -258,7 +258,7 @@ func (m *movingSite) moveUsers() {
 
 	command := []string{"--away-from", "--back-to"}[m.active]
 	if move := m.failOver(command, func() { m.follow(command) }); move.Missing > 0 {
-		m.t.Errorf("users miss %d changes", move.Missing)
+		m.t.Errorf("users lost %d changes", move.Missing)
 	}
 	m.follow("doveadm sync")
 	m.checkOldFeatures(servers[m.active].host)
@@ -305,7 +305,7 @@ func (m *movingSite) upgradeOldServer() {
 
 	m.await("the status names the cause", oldHost, "mailraft status | grep 'still for Dovecot 2.3'")
 	if out := m.typeCommand(oldHost, "! mailraft status"); strings.Contains(out, "host reconfigure") {
-		m.t.Error("the status names a second command")
+		m.t.Error("the status suggests a second command")
 	}
 	m.follow("mailraft host connect")
 	m.follow("postconf")
@@ -316,7 +316,7 @@ func (m *movingSite) upgradeOldServer() {
 	m.moveUsers()
 	m.follow("host compare")
 	m.expectMatchingFiles()
-	m.typeCommand(oldHost, "! find /var/vmail -name '*.mailraft-*' | grep .") // no mailbox was seeded again
+	m.typeCommand(oldHost, "! find /var/vmail -name '*.mailraft-*' | grep .") // no mailbox was reseeded
 	m.moveUsers()
 }
 
@@ -324,7 +324,7 @@ func (m *movingSite) removeMailraft() {
 	m.withdraw(oldHost)
 	m.transferQueue()
 	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "former@example.org") {
-		m.t.Error("the refusal does not name the disabled account")
+		m.t.Error("the error doesn't mention the disabled account")
 	}
 	m.follow("copy remove")
 	_, deleteFolder, _ := strings.Cut(m.follow("host disconnect"), "To remove the deleted-mail folders: ")
@@ -348,7 +348,7 @@ func (m *movingSite) transferQueue() {
 	m.typeCommand(oldHost, send+" && postsuper -h ALL && "+send)
 
 	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "Transfer the Postfix queue") {
-		m.t.Error("the refusal does not name the way to pass on the queue")
+		m.t.Error("the error doesn't say how to transfer the queue")
 	}
 	m.runBlock(oldHost, strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(m.Section("Transfer the Postfix queue")[0]))
 	m.typeCommand(oldHost, "! postqueue -j | grep "+user+" && postconf -e '"+transport+"'")
@@ -368,10 +368,10 @@ func (m *movingSite) auditNewServer() {
 	cached := m.listCached()
 	for _, name := range m.cached {
 		if !slices.Contains(cached, name) {
-			m.t.Errorf("mbsync has fetched the old message %s again", name)
+			m.t.Errorf("mbsync fetched the old message %s again", name)
 		}
 	}
 
 	accepted, changes := m.users.count()
-	m.t.Logf("the audit has covered %d accepted messages and %d changes", accepted, changes)
+	m.t.Logf("the audit covered %d accepted messages and %d changes", accepted, changes)
 }

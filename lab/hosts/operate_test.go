@@ -46,7 +46,7 @@ func TestPackage(t *testing.T) {
 	retry(t, server.checkAnyMessage)
 	t.Logf("installed with %d commands in %.0f seconds", a.commands, time.Since(began).Seconds())
 	if a.commands > maxCommands {
-		t.Errorf("docs/standalone/bootstrap.md needs %d commands, and may need %d", a.commands, maxCommands)
+		t.Errorf("docs/standalone/bootstrap.md needs %d commands, want at most %d", a.commands, maxCommands)
 	}
 	a.awaitHealthy()
 	a.startFrontend("host1")
@@ -76,14 +76,14 @@ func TestPackage(t *testing.T) {
 		retry(t, func() error {
 			// The command fails while another member restarts.
 			if out, _ := tryDebianHosts("", "run", host, "--", "mailraft", "status"); !strings.Contains(out, "version 0.2.0") {
-				return fmt.Errorf("%s does not run the new version:\n%s", host, out)
+				return fmt.Errorf("%s is not running the new version:\n%s", host, out)
 			}
 			return nil
 		})
 	}
 	a.awaitHealthy()
 	if out := a.typeCommand("host1", "systemctl is-active mailraft-frontend && ls -l /proc/$(systemctl show --property=MainPID --value mailraft-frontend)/exe"); strings.Contains(out, "deleted") {
-		t.Errorf("the front end runs the old version:\n%s", out)
+		t.Errorf("the frontend is still running the old version:\n%s", out)
 	}
 	a.awaitConsole("host1")
 	stop()
@@ -101,7 +101,7 @@ func TestPackage(t *testing.T) {
 	a.setUpDovecot("host3")
 	a.typeCommand("host3", "apt remove -y mailraft")
 	if out := a.typeCommand("host3", "apt purge -y mailraft"); !strings.Contains(out, "rm -r /var/lib/mailraft") {
-		t.Errorf("the package does not print how to delete its data:\n%s", out)
+		t.Errorf("the package did not say how to delete its data:\n%s", out)
 	}
 	a.typeCommand("host3", "ls /var/lib/mailraft/content/*")
 	a.typeCommand("host3", "systemctl restart dovecot && "+selectInbox)
@@ -116,7 +116,7 @@ func (a *administrator) setUpDovecot(host string) {
 
 	const connect = `runuser -u anna -- perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(shift) or print $!' `
 	if out := a.typeCommand(host, connect+"/run/dovecot/empty/mailraft-hook"); !strings.Contains(out, "Permission denied") {
-		a.t.Errorf("Anna could flood the socket of the hook: %q", out)
+		a.t.Errorf("Anna could flood the hook's socket: %q", out)
 	}
 }
 
@@ -130,7 +130,7 @@ func (a *administrator) startFrontend(host string) {
 	p := page.Read(a.t, "standalone/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465",
 		"10.0.0.11:25", "127.0.0.1:2526", "10.0.0.11", "127.0.0.1", "10.0.0.5", "127.0.0.1")
 
-	listener, _, _ := strings.Cut(p.Block("proxy-from"), "[http]") // the member listens on loopback already
+	listener, _, _ := strings.Cut(p.Block("proxy-from"), "[http]") // the member already listens on loopback
 	debianHosts(a.t, "\n"+listener, "run", host, "--", "tee", "-a", "/etc/mailraft/mailraft.toml")
 	a.typeCommand(host, "mailraft config check && systemctl restart mailraft")
 	a.awaitHealthy()

@@ -48,7 +48,7 @@ func (s *site) makeLeader(host string) {
 			}
 		}
 		out, _ := tryDebianHosts("", "run", "host3", "--", "mailraft", "boundary", "transfer-leader", host)
-		return fmt.Errorf("%s does not lead: %w\n%s", host, err, out)
+		return fmt.Errorf("%s is not the leader: %w\n%s", host, err, out)
 	})
 }
 

@@ -40,7 +40,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 	for _, to := range []string{"anna@example.org", "cy@elsewhere.example"} {
 		retry(a.t, func() error {
 			if list := a.listOldQueue(); !strings.Contains(strings.Join(strings.Fields(list), " "), "Connection refused) "+to) {
-				return fmt.Errorf("Postfix has not tried to deliver to %s:\n%s", to, list)
+				return fmt.Errorf("Postfix did not try to deliver to %s:\n%s", to, list)
 			}
 			return nil
 		})
@@ -63,7 +63,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 		return nil
 	})
 	if list := a.typeCommand("host1", "mailraft message list --recipient cy@elsewhere.example"); !strings.Contains(list, "\n1 message") {
-		a.t.Errorf("mailraft has not taken over the mail to another domain:\n%s", list)
+		a.t.Errorf("mailraft did not take over the mail for another domain:\n%s", list)
 	}
 
 	a.typeCommand(oldPostfix, "postconf -e master_service_disable=inet && systemctl restart postfix")
@@ -107,7 +107,7 @@ func (a *administrator) allowRelaying(listener string) {
 		config := debianHosts(a.t, "", "run", host, "--", "cat", path)
 		before, after, ok := strings.Cut(config, "listen = \":25\"\n")
 		if !ok {
-			a.t.Fatalf("%s has another listener in [smtp] than the package:\n%s", host, config)
+			a.t.Fatalf("the [smtp] listener on %s differs from the packaged one:\n%s", host, config)
 		}
 		own := strings.ReplaceAll(listener, "192.0.2.11", fmt.Sprintf("192.0.2.%d", 11+i))
 		a.writeFile(host, path, before+after+"\n"+own)

@@ -48,7 +48,7 @@ func (r *recipes) obtainCertificates() {
 		r.reloadPrograms(host)
 	}
 
-	// Each server renews while the common name leads to the other one.
+	// Each server renews while the shared name points to the other one.
 	restore := r.moveAddressTo("host2")
 	r.renewCertificate("host1")
 	restore()
@@ -84,7 +84,7 @@ func (r *recipes) awaitCertificate(host string, read func(string, *tls.Config) (
 	retry(r.t, func() error {
 		shown, err := read(host, config)
 		if err == nil && fmt.Sprintf("%X", shown.SerialNumber) != want {
-			return fmt.Errorf("%s shows the certificate %X, want %s", host, shown.SerialNumber, want)
+			return fmt.Errorf("%s presents certificate %X, want %s", host, shown.SerialNumber, want)
 		}
 		return err
 	})

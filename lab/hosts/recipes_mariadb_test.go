@@ -85,7 +85,7 @@ func (r *recipes) awaitSQL(host, query, want string) {
 	retry(r.t, func() error {
 		out, err := tryDebianHosts(query, "run", host, "--", "mariadb", "--skip-column-names")
 		if strings.TrimSpace(out) != want {
-			return errors.Join(fmt.Errorf("%q gives %q on %s, want %q", query, out, host, want), err)
+			return errors.Join(fmt.Errorf("%q returned %q on %s, want %q", query, out, host, want), err)
 		}
 		return nil
 	})

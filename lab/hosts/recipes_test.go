@@ -159,7 +159,7 @@ func (r *recipes) buildTunnel() {
 	}
 	r.apply(allHosts, blocks[2:]...)
 
-	// A slow tunnel shows a wrong order at boot.
+	// A slow tunnel exposes ordering mistakes at boot.
 	for _, host := range r.mailboxHosts() {
 		r.writeFile(host, "/etc/systemd/system/wg-quick@wg0.service.d/slow.conf", "[Service]\nExecStartPre=sleep 8\n")
 		r.typeCommand(host, "systemctl daemon-reload")
@@ -217,12 +217,12 @@ func (r *recipes) sniffNetwork() {
 
 	packets := stop()
 	if !bytes.Contains(packets, []byte(unprotected)) {
-		r.t.Error("the capture lacks a plain text that was sent between the servers")
+		r.t.Error("the capture is missing plaintext that was sent between the servers")
 	}
 	login := base64.StdEncoding.EncodeToString([]byte("\x00bert@example.org\x00" + password)) // RFC 4616
 	for _, secret := range []string{password, login, text, "bert@example.org"} {
 		if bytes.Contains(packets, []byte(secret)) {
-			r.t.Errorf("the network shows %q", secret)
+			r.t.Errorf("%q is readable on the network", secret)
 		}
 	}
 
@@ -274,7 +274,7 @@ func (r *recipes) checkHolder(want string) error {
 	}
 
 	if !slices.Equal(holders, []string{want}) {
-		return fmt.Errorf("%q have the address, want %s", holders, want)
+		return fmt.Errorf("the address is held by %q, want %s", holders, want)
 	}
 	return nil
 }
@@ -394,7 +394,7 @@ func (r *recipes) separateServers() {
 func (r *recipes) loseActiveServer() {
 	r.awaitHolder("host1")
 	r.awaitReplication()
-	r.runSQL("host2", "stop slave") // the last writes of the dying server do not arrive in time
+	r.runSQL("host2", "stop slave") // the dying server's last writes aren't replicated in time
 	r.writeAsApplications("host1")
 	r.awaitInSync("b")
 
@@ -433,7 +433,8 @@ func (r *recipes) boot(host string) {
 // each of the two hostnames. It prints the figures for
 // docs/development/measurements.md.
 func (r *recipes) timeMailClients(fault func()) {
-	// Users are behind a router, so they get no answer from a dead server, instead of "no route to host".
+	// Users are behind a router, so connections to a dead server time out instead
+	// of failing with "no route to host".
 	mac := strings.TrimSpace(r.typeCommand("host1", "cat /sys/class/net/host0/address"))
 	r.typeCommand("client", "ip neighbour replace 192.0.2.11 dev hosts nud permanent lladdr "+mac)
 	defer r.typeCommand("client", "ip neighbour delete 192.0.2.11 dev hosts")
@@ -458,7 +459,7 @@ func (r *recipes) timeMailClients(fault func()) {
 
 			back := time.Now()
 			err := run()
-			r.t.Logf("mbsync works with %s after %.0f s, and its next run takes %.1f s: %v",
+			r.t.Logf("mbsync worked with %s after %.0f s, and its next run took %.1f s: %v",
 				name, back.Sub(began).Seconds(), time.Since(back).Seconds(), err)
 		})
 	}
@@ -469,7 +470,7 @@ func (r *recipes) timeMailClients(fault func()) {
 func (r *recipes) setUpMbsync(name string) (run func() error) {
 	dir := r.t.TempDir()
 	trusted := r.readRootCertificate()
-	for _, host := range r.mailboxHosts() { // they lack twoAddressName
+	for _, host := range r.mailboxHosts() { // they don't include twoAddressName
 		trusted += debianHosts(r.t, "", "run", host, "--", "cat", certificateDir+"/cert.pem")
 	}
 

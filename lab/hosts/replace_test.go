@@ -65,7 +65,7 @@ func (s *site) checkPreflight() {
 	out := s.typeCommand("host1", "! mailraft host init 1.2.3.5")
 	for _, remedy := range []string{"apt install haproxy", "apt install nftables", "openssl rand", "--confirm plain-text"} {
 		if !strings.Contains(out, remedy) {
-			s.t.Errorf("the failures lack the remedy %q", remedy)
+			s.t.Errorf("the failures don't suggest the fix %q", remedy)
 		}
 	}
 	if now := s.readSettingsOf("host1"); now != before {
@@ -83,7 +83,7 @@ func (s *site) checkMistakes() {
 	}
 	checkRefused := func(host, token, remedy string) {
 		if out := debianHosts(s.t, token, "run", host, "--", "sh", "-c", "! mailraft host join 2>&1"); !strings.Contains(out, remedy) {
-			s.t.Errorf("the refusal on %s lacks %q:\n%s", host, remedy, out)
+			s.t.Errorf("the error on %s is missing %q:\n%s", host, remedy, out)
 		}
 	}
 
@@ -123,7 +123,7 @@ func (s *site) replaceFirstServer(packages string, killsCommands bool) {
 	s.buildServer("host4")
 	archive := debianHosts(s.t, "", "run", "host2", "--", "sh", "-c", "tar -cC / etc/postfix etc/dovecot etc/mail.db | base64")
 	debianHosts(s.t, archive, "run", "host4", "--", "sh", "-c", "base64 -d | tar -xC / && postconf -e myhostname=host4.example.org")
-	s.typeCommand("host4", "systemctl restart postfix; systemctl restart dovecot; true") // Dovecot lacks the package of mailraft
+	s.typeCommand("host4", "systemctl restart postfix; systemctl restart dovecot; true") // the mailraft package isn't installed for Dovecot
 	s.useNewFirstServer(packages, killsCommands)
 }
 
@@ -162,7 +162,7 @@ func (s *site) replace(survivor, server, copy, packages string) {
 
 	s.runBlock(survivor, strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.1"+strings.TrimPrefix(server, "host")))
 	if s.runScript(survivor, readPIDs) != pids {
-		s.t.Error("the survivor has restarted Dovecot or Postfix")
+		s.t.Error("the survivor restarted Dovecot or Postfix")
 	}
 	if server == "host4" { // host1 is still listed as a member, but must stay locked out
 		s.runScript(survivor, `mailraft host firewall && ! nft list table inet mailraft | grep '192\.0\.2\.11\b'`)
@@ -198,7 +198,7 @@ func (a *administrator) killCommand(host, command, input string) {
 			return
 		}
 		if !strings.HasSuffix(out, "exit 137\n") {
-			a.t.Fatalf("%s has failed after it was killed:\n%s", command, out)
+			a.t.Fatalf("%s failed after it was killed:\n%s", command, out)
 		}
 
 		// systemd finishes any restart that the command had requested. Until

@@ -270,7 +270,8 @@ func (s *site) failToConnectAgain() {
 func (s *site) awaitLogin(host string) {
 	s.t.Helper()
 	retry(s.t, func() error {
-		// HAProxy 3.0 never closes a session whose server was marked down while it connected. A mail program has a timeout too.
+		// HAProxy 3.0 never closes a session whose server was marked down while it was
+		// connecting. A real mail client would time out too.
 		login := exec.Command("curl", "-ksS", "--max-time", "20", "--user", "anna@example.org:secret", "imaps://"+host+"/")
 		out, err := login.CombinedOutput()
 		if err != nil {
@@ -286,7 +287,7 @@ func (s *site) probe(host, tag string) {
 	if err != nil || string(out) != wantedResults {
 		s.t.Errorf("the probes %q on %s: %v\n%s\nwant\n%s", tag, host, err, out, wantedResults)
 	}
-	s.t.Logf("the probes %q on %s have ended", tag, host)
+	s.t.Logf("the probes %q on %s finished", tag, host)
 }
 
 func (s *site) readLog(host, unit string) string {
@@ -303,10 +304,10 @@ func (s *site) checkPassiveUnused() {
 func (s *site) checkAddressesOfUsers() {
 	log := s.readLog("host1", "dovecot")
 	if login := regexp.MustCompile(`.*-login: Log(in|ged in):.* rip=192\.0\.2\.1[12],.*`).FindString(log); login != "" {
-		s.t.Errorf("Dovecot sees the address of a proxy: %s", login)
+		s.t.Errorf("Dovecot saw a proxy's address: %s", login)
 	}
 	if !strings.Contains(log, "rip=2001:db8::1,") {
-		s.t.Error("Dovecot has not seen the IPv6 address of the user")
+		s.t.Error("Dovecot did not see the user's IPv6 address")
 	}
 }
 
@@ -339,14 +340,14 @@ func (s *site) checkInternalPorts(hosts ...string) {
 			for _, address := range []string{host, "2001:db8::1" + strings.TrimPrefix(host, "host")} {
 				if c, err := net.DialTimeout("tcp", net.JoinHostPort(address, port), 5*time.Second); err == nil {
 					c.Close()
-					s.t.Errorf("a stranger reaches port %s of %s", port, address)
+					s.t.Errorf("an outside host can reach port %s of %s", port, address)
 				}
 			}
 		}
 		if open := s.runScript("host3", scanPorts(host)); open != "" {
-			s.t.Errorf("the witness reaches %s", open)
+			s.t.Errorf("the witness can reach %s", open)
 		}
-		s.typeCommand("host2", "curl -ksS -X CAPABILITY imaps://"+host+":20993/ | grep IMAP4") // as a member asks a copy
+		s.typeCommand("host2", "curl -ksS -X CAPABILITY imaps://"+host+":20993/ | grep IMAP4") // the way a member probes a copy
 	}
 }
 

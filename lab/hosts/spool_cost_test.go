@@ -44,7 +44,7 @@ func (s *spoolSite) sendBulk(messages int, to string) {
 }
 
 func (s *spoolSite) measureIdleService() {
-	// A retry of all deferred mail would fall into only one of two measurements.
+	// A retry of all deferred mail would only affect one of the two measurements.
 	s.typeCommand("host1", "postconf -e minimal_backoff_time=1h && postfix reload")
 	s.sendBulk(deferredMessages, "later@example.net")
 	s.awaitOnHost("host1", fmt.Sprintf("test $(find /var/spool/postfix/deferred -type f | wc -l) = %d", deferredMessages))
@@ -55,7 +55,7 @@ func (s *spoolSite) measureIdleService() {
 	time.Sleep(span)
 	for host, used := range before {
 		share := float64(s.readUnitTime(host, hostUnit)-used) / float64(span)
-		s.t.Logf("the idle service on %s takes %.1f %% of a processor", host, 100*share)
+		s.t.Logf("the idle service on %s uses %.1f %% of a CPU", host, 100*share)
 		if share > maxIdleShare {
 			s.t.Errorf("want at most %.0f %%", 100*maxIdleShare)
 		}
@@ -95,18 +95,19 @@ func (s *spoolSite) compareRates() {
 			rateMessages/with.seconds, rateMessages/without.seconds, plain[pair], corrected[pair])
 	}
 
-	// The correction would hide a service that makes the work of Postfix itself more expensive.
+	// The correction would hide any overhead that the service adds to Postfix's own
+	// work.
 	mean, standardError := plain.summarize()
-	s.t.Logf("the plain ratio of the rates is %.3f, with a standard error of %.3f", mean, standardError)
+	s.t.Logf("the uncorrected throughput ratio is %.3f, with a standard error of %.3f", mean, standardError)
 	if mean+2*standardError < 1-maxRateLoss {
-		s.t.Errorf("it is clearly below %.2f", 1-maxRateLoss)
+		s.t.Errorf("the ratio is significantly below %.2f", 1-maxRateLoss)
 	}
 
 	mean, standardError = corrected.summarize()
-	s.t.Logf("the corrected ratio of the rates is %.3f, with a standard error of %.3f", mean, standardError)
+	s.t.Logf("the corrected throughput ratio is %.3f, with a standard error of %.3f", mean, standardError)
 	switch {
 	case standardError > maxRateError:
-		s.t.Error("this proves nothing; repeat it on a calm machine")
+		s.t.Error("the result is inconclusive; rerun the test on an idle machine")
 	case mean < 1-maxRateLoss:
 		s.t.Errorf("want at least %.2f", 1-maxRateLoss)
 	}
@@ -144,7 +145,7 @@ func (s *spoolSite) timeRelaying(signal, to string) relayTimes {
 	s.sendBulk(rateMessages, to)
 	for len(s.relay.list(to)) < rateMessages {
 		if time.Since(began) > 3*time.Minute {
-			s.t.Fatalf("only %d messages have arrived", len(s.relay.list(to)))
+			s.t.Fatalf("only %d messages arrived", len(s.relay.list(to)))
 		}
 		time.Sleep(5 * time.Millisecond)
 	}

@@ -97,7 +97,7 @@ func (s *spoolSite) fillQueue(tag string) {
 	held, deleted := send(25, "later-held-TAG@example.net"), send(25, "later-deleted-TAG@example.net")
 	s.typeCommand("host1", fmt.Sprintf(`printf 'Subject: %s.\n\nfrom cron\n' | sendmail later-cron-%[1]s@example.net`, tag))
 
-	// The administrator acts on messages that have copies already.
+	// The administrator acts on messages that have already been mirrored.
 	s.awaitOnHost("host1", "test $(find /var/spool/postfix/deferred -type f | wc -l) = 4 -a -s /var/spool/postfix/bounce/"+owing)
 	s.awaitOnHost("host2", "ls "+copiesOfOtherServer+held+" "+copiesOfOtherServer+deleted)
 	s.typeCommand("host1", "postsuper -h "+held+" && postsuper -d "+deleted)
@@ -159,12 +159,12 @@ func (s *spoolSite) countAtReceivers(tag string) {
 
 	for name, texts := range received {
 		if len(texts) != 1 {
-			s.t.Fatalf("%s has got %d messages: %q", name, len(texts), texts)
+			s.t.Fatalf("%s got %d messages: %q", name, len(texts), texts)
 		}
 		s.verifySignature(name, texts[0])
 	}
 	if !strings.Contains(received["anna"][0], "Final-Recipient: rfc822; unknown-"+tag) {
-		s.t.Errorf("the sender has got no bounce, but\n%s", received["anna"][0])
+		s.t.Errorf("want a bounce, but the sender got\n%s", received["anna"][0])
 	}
 	if len(s.relay.list("later-deleted-"+tag+"@example.net")) > 0 {
 		s.t.Error("the deleted message was sent")
@@ -185,7 +185,7 @@ func (s *spoolSite) verifySignature(receiver, text string) {
 	message := strings.NewReader(strings.ReplaceAll(text, "\n", "\r\n"))
 	results, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{LookupTXT: lookUp})
 	if err != nil || len(results) != 1 || results[0].Err != nil {
-		s.t.Errorf("%s has got no valid signature: %v\n%s", receiver, err, text)
+		s.t.Errorf("%s got no valid signature: %v\n%s", receiver, err, text)
 	}
 }
 
@@ -295,7 +295,7 @@ func (s *spoolSite) expectNoSpam(tag string) {
 	s.t.Helper()
 	spam, legitimate := s.relay.list("later-spam@example.net"), s.relay.list("later-"+tag+"@example.net")
 	if len(spam) != 0 || len(legitimate) != 1 {
-		s.t.Errorf("the relay has got %d spam messages and %d legitimate ones, want 0 and 1", len(spam), len(legitimate))
+		s.t.Errorf("the relay got %d spam messages and %d legitimate ones, want 0 and 1", len(spam), len(legitimate))
 	}
 }
 
@@ -341,7 +341,7 @@ func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
 	debianHosts(s.t, "", "start", "host2")
 	s.typeCommand("host2", "postfix status")
 	if log := s.readLog("host2", "mailraft-fence"); !strings.Contains(log, "starting Postfix anyway") {
-		s.t.Errorf("the fence has logged\n%s", log)
+		s.t.Errorf("the fence logged:\n%s", log)
 	}
 }
 
@@ -351,6 +351,6 @@ func (s *spoolSite) awaitAutomaticTakeover() {
 }
 
 func (s *spoolSite) replaceLostServer() {
-	s.ageCopies("30 minutes") // the copies were current at the failure, so their age needs no consent
+	s.ageCopies("30 minutes") // the mirror was current at the failure, so its age needs no confirmation
 	s.runBlock("host2", s.Section("Replace a failed server")[0])
 }

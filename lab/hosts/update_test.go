@@ -56,7 +56,7 @@ func replaceFile(path string) string {
 
 func (s *site) updateOtherPrograms() {
 	if out := s.typeCommand("host1", "apt-get install --reinstall haproxy"); !strings.Contains(out, "HAProxy reloaded") {
-		s.t.Error("Debian's update has not reached our HAProxy")
+		s.t.Error("Debian's update did not reload our HAProxy")
 	}
 	s.awaitLogin("host1")
 
@@ -131,7 +131,7 @@ func (s *site) awaitOutdated(host, names string) {
 	retry(s.t, func() error {
 		out, _ := tryDebianHosts("", "run", "host3", "--", "sh", "-c", "sleep 2; mailraft check; mailraft status -o json")
 		if !warning.MatchString(out) {
-			return fmt.Errorf("no warning names %s:\n%s", names, out)
+			return fmt.Errorf("no warning mentions %s:\n%s", names, out)
 		}
 		return nil
 	})

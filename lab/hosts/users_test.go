@@ -30,7 +30,7 @@ func (a *administrator) checkUsers(host string) {
 	}
 	for _, command := range []string{"head -c1 " + content, "cat " + memberKeyFile, "mailraft message list"} {
 		if !may("mailraft", command) {
-			a.t.Errorf("the user of the member cannot run: %s", command)
+			a.t.Errorf("the member's user cannot run: %s", command)
 		}
 		for _, user := range []string{frontend, "nagios"} {
 			if may(user, command) {
@@ -40,10 +40,10 @@ func (a *administrator) checkUsers(host string) {
 	}
 	const askStatus = "mailraft status | grep host2"
 	if may(frontend, askStatus) {
-		a.t.Error("the user of the front end can ask the member for the status")
+		a.t.Error("the frontend's user can read the member's status")
 	}
 	if !may("nagios", askStatus) {
-		a.t.Error("the group mailraft-status cannot ask for the status")
+		a.t.Error("the group mailraft-status cannot read the status")
 	}
 }
 
@@ -64,7 +64,7 @@ func (a *administrator) checkImportTimer(host string, operate *page.Page) {
 		a.typeCommand(host, "ln -sf "+target+" "+list+" && systemctl reset-failed && ! systemctl start "+unit)
 	}
 	if out := a.typeCommand(host, "journalctl --sync && journalctl --no-pager -o cat -u "+unit); strings.Contains(out, secret) {
-		a.t.Errorf("the import has read a secret through a link:\n%s", out)
+		a.t.Errorf("the import read a secret through a link:\n%s", out)
 	}
 	a.typeCommand(host, "rm /var/lib/mailraft/file-of-member")
 

@@ -192,7 +192,7 @@ func (s *site) installCertificate(host string, left time.Duration, names ...stri
 		s.t.Fatal(err)
 	}
 
-	keyBytes, _ := x509.MarshalPKCS8PrivateKey(key) // the type of the key is supported
+	keyBytes, _ := x509.MarshalPKCS8PrivateKey(key) // the key type is supported
 	s.writeFile(host, "/etc/ssl/private/ssl-cert-snakeoil.key", string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyBytes})))
 	s.writeFile(host, "/etc/ssl/certs/ssl-cert-snakeoil.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})))
 }
@@ -289,7 +289,7 @@ var machines = map[string]string{"mbx1.example.org": "host1", "mbx2.example.org"
 // for a different host.
 func (s *site) applyFix(a api.Action, host string) {
 	if a.Host != "" && machines[a.Host] != host {
-		s.t.Fatalf("the remedy %q is for %s, want %s", a.Command, a.Host, host)
+		s.t.Fatalf("the fix %q is for %s, want %s", a.Command, a.Host, host)
 	}
 	s.typeCommand(host, a.Command)
 }
@@ -317,7 +317,7 @@ func (s *site) stayHealthy() {
 	s.t.Helper()
 	for end := time.Now().Add(12 * quickInterval); time.Now().Before(end); time.Sleep(2 * time.Second) {
 		if st, err := s.readStatus(); err != nil || len(st.Reasons) > 0 {
-			s.t.Fatalf("the status has the problems %q: %v", st.Reasons, err)
+			s.t.Fatalf("the status reports the problems %q: %v", st.Reasons, err)
 		}
 	}
 }
@@ -339,12 +339,12 @@ func (s *site) countLogLines() {
 			return float64(len(regexp.MustCompile(pattern).FindAllString(log, -1))) * 60 / intervals
 		}
 		postfix, dovecot, own := count(` postfix\S*\[`), count(`-login: `), count(` haproxy\[`)
-		s.t.Logf("%s logs in an hour: Postfix %.0f lines, Dovecot %.0f, HAProxy %.0f", host, postfix, dovecot, own)
+		s.t.Logf("%s logs per hour: Postfix %.0f lines, Dovecot %.0f, HAProxy %.0f", host, postfix, dovecot, own)
 		if postfix+dovecot+own > maxLines {
 			s.t.Errorf("%s logs too much:\n%s", host, log)
 		}
 		if count(`-login: Log(in|ged in):`) > 0 {
-			s.t.Errorf("a probe has logged in on %s:\n%s", host, log)
+			s.t.Errorf("a probe logged in on %s:\n%s", host, log)
 		}
 	}
 }
@@ -376,7 +376,7 @@ func (s *site) delayLookups() {
 	s.typeCommand("host2", "echo Subject: slow | sendmail anna@example.org bert@example.org")
 	s.awaitStatus("slow lookups", func(st api.Status) bool { return st.Servers[0].Has(api.FindingLookupSlow) })
 
-	s.typeCommand("host1", "mariadb mail -e 'select count(*) from users'; mailraft queue retry db/DB1 || true") // fails if no mail waits
+	s.typeCommand("host1", "mariadb mail -e 'select count(*) from users'; mailraft queue retry db/DB1 || true") // fails on an empty queue
 	s.awaitHealthy()
 	s.awaitActive("a")
 	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox ''")

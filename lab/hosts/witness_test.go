@@ -44,7 +44,7 @@ func TestTwoServersAndWitness(t *testing.T) {
 	stopWatching := watchInbox(t, mail.Ledger)
 	defer stopWatching()
 
-	// The second server has some of the mail, and lacks all that arrives after the synchronization.
+	// The second server has some of the mail, but none that arrives after the sync.
 	stopSending := runInBackground(t, mail.Run)
 	defer stopSending()
 	awaitAccepted(t, mail.Ledger, 20)
@@ -86,7 +86,7 @@ func installTwoServers(t *testing.T, packageDir string) *mailboxes {
 	install := page.Read(t, "install/package", "standalone/bootstrap")
 	rest := install.Section("Add a database, a domain and a mailbox")[0] + install.Section("Send a test message")[0]
 	if n := a.commands + strings.Count(rest, "\n"); n > maxCommands {
-		t.Errorf("docs/standalone/bootstrap.md needs %d commands with a witness, and may need %d", n, maxCommands)
+		t.Errorf("docs/standalone/bootstrap.md needs %d commands with a witness, want at most %d", n, maxCommands)
 	}
 	a.typeCommand("host1", "mailraft boundary members | grep 'host3.*witness'")
 
@@ -142,7 +142,7 @@ var markerInEnvelope = regexp.MustCompile(`<([\w-]+)@ledger\.invalid>`)
 // countInInbox reads anna's inbox through host's HAProxy and counts the
 // occurrences of each marker.
 func countInInbox(host string) (map[string]int, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second) // a mail program tries again, too
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second) // a mail client would retry too
 	defer cancel()
 	out, err := fetchEnvelopes(ctx, host)
 	counts := map[string]int{}
@@ -155,7 +155,7 @@ func countInInbox(host string) (map[string]int, error) {
 // fetchEnvelopes fetches all envelopes in anna's inbox and returns the raw IMAP
 // response.
 func fetchEnvelopes(ctx context.Context, host string) (string, error) {
-	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}} // Debian's Dovecot has signed its own certificate
+	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}} // Debian's Dovecot has a self-signed certificate
 	c, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, "993"))
 	if err != nil {
 		return "", err
@@ -170,7 +170,7 @@ func fetchEnvelopes(ctx context.Context, host string) (string, error) {
 		}
 		answer.WriteString(lines.Text() + "\n")
 	}
-	return "", fmt.Errorf("%s has not listed the inbox: %.300s", host, answer.String())
+	return "", fmt.Errorf("%s did not list the inbox: %.300s", host, answer.String())
 }
 
 // findDuplicates returns the markers that appear in the inbox more often than
@@ -211,16 +211,16 @@ func (m *mailboxes) checkAcceptedMail(l *ledger.Ledger, proxy string) {
 		}
 		for _, e := range l.Entries() {
 			if !e.Acked.IsZero() && inbox[e.Marker] == 0 {
-				return fmt.Errorf("anna misses message %s with the queue id %s", e.Marker, e.QueueID)
+				return fmt.Errorf("anna is missing message %s with queue ID %s", e.Marker, e.QueueID)
 			}
 		}
 		if twice := findDuplicates(l, inbox); len(twice) > 0 {
 			m.t.Errorf("anna has these messages twice: %q", twice)
 		}
-		m.t.Logf("%d messages were accepted, and anna finds %d different ones through %s", l.Accepted(), len(inbox), proxy)
+		m.t.Logf("%d messages were accepted, but anna has %d distinct ones through %s", l.Accepted(), len(inbox), proxy)
 		return nil
 	})
 	if refusals := l.Rejections(); len(refusals) > 0 {
-		m.t.Errorf("%d messages were refused permanently, such as: %s", len(refusals), refusals[0])
+		m.t.Errorf("%d messages were rejected permanently, such as: %s", len(refusals), refusals[0])
 	}
 }

@@ -36,14 +36,14 @@ func TestImageIsConsistent(t *testing.T) {
 	}
 	description, layer := parts[list[0].Config], parts[list[0].Layers[0]]
 	if want := fmt.Sprintf("%x.json", sha256.Sum256(description)); list[0].Config != want {
-		t.Errorf("the configuration is named %s instead of %s", list[0].Config, want)
+		t.Errorf("the configuration is named %s, want %s", list[0].Config, want)
 	}
 	var c config
 	if err := json.Unmarshal(description, &c); err != nil {
 		t.Fatal(err)
 	}
 	if want := fmt.Sprintf("sha256:%x", sha256.Sum256(layer)); len(c.RootFS.DiffIDs) != 1 || c.RootFS.DiffIDs[0] != want {
-		t.Errorf("the layer has the checksum %s, but the configuration names %q", want, c.RootFS.DiffIDs)
+		t.Errorf("the layer's checksum is %s, but the configuration lists %q", want, c.RootFS.DiffIDs)
 	}
 	root := unpack(t, layer)
 	if got := string(root[c.Config.Entrypoint[0][1:]]); got != "content of mailraft" {
@@ -51,7 +51,7 @@ func TestImageIsConsistent(t *testing.T) {
 	}
 	for volume := range c.Config.Volumes {
 		if _, ok := root[volume[1:]+"/"]; !ok {
-			t.Errorf("the directory of the volume %s is missing", volume)
+			t.Errorf("the directory for volume %s is missing", volume)
 		}
 	}
 }

@@ -17,12 +17,12 @@ func TestEveryModuleHasItsLicense(t *testing.T) {
 	list, texts, _ := strings.Cut(b.String(), "\n====")
 	for _, want := range []string{"  Go standard library go1.", ": BSD\n", "  github.com/hashicorp/raft v", ": MPL-2.0\n", "  github.com/emersion/go-smtp v", ": MIT\n"} {
 		if !strings.Contains(list, want) {
-			t.Errorf("the list has no %q:\n%s", want, list)
+			t.Errorf("the list is missing %q:\n%s", want, list)
 		}
 	}
 	for _, want := range []string{"Mozilla Public License, version 2.0", "Copyright 2009 The Go Authors", "Limitation of Liability"} {
 		if !strings.Contains(texts, want) {
-			t.Errorf("the texts have no %q", want)
+			t.Errorf("the license texts are missing %q", want)
 		}
 	}
 	if strings.Contains(list, "porcupine") {

@@ -36,7 +36,7 @@ func TestAuditReportsEachDiscrepancy(t *testing.T) {
 			faults = append(faults, d.Fault)
 		}
 		if !slices.Equal(faults, c.want) {
-			t.Errorf("%s: the audit finds %q, want %q", name, faults, c.want)
+			t.Errorf("%s: the audit found %q, want %q", name, faults, c.want)
 		}
 	}
 }
@@ -44,7 +44,7 @@ func TestAuditReportsEachDiscrepancy(t *testing.T) {
 func TestAuditDetectsAnotherUsersMail(t *testing.T) {
 	differences := Audit(Mailbox{{Name: "INBOX", Messages: []Message{{Number: 7}}}}, Record{})
 	if len(differences) != 1 || differences[0].Fault != Foreign {
-		t.Errorf("the audit finds %v", differences)
+		t.Errorf("the audit found %v", differences)
 	}
 }
 
@@ -66,14 +66,14 @@ func TestHistoryDetectsChangesThatBreakClientCaches(t *testing.T) {
 	} {
 		first := inbox(1, 7, 5)
 		if c.history.CheckUIDs(first) != nil || c.history.CheckModSeq(first) != nil {
-			t.Fatalf("%s: an empty history finds a fault", name)
+			t.Fatalf("%s: got an error with an empty history", name)
 		}
 
 		if err := c.history.CheckUIDs(c.next); (err != nil) != c.reusesUID {
-			t.Errorf("%s: the check of UIDs returns %v", name, err)
+			t.Errorf("%s: the UID check returned %v", name, err)
 		}
 		if err := c.history.CheckModSeq(c.next); (err != nil) != c.lowersModSeq {
-			t.Errorf("%s: the check of HIGHESTMODSEQ returns %v", name, err)
+			t.Errorf("%s: the HIGHESTMODSEQ check returned %v", name, err)
 		}
 	}
 }

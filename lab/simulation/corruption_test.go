@@ -169,7 +169,7 @@ func TestHealedMemberVotesOnlyWithItsEntries(t *testing.T) {
 				damaged := c.machines[1]
 				other := func(m *machine) *machine { return c.machines[2-m.i] }
 				behind := other(c.choose(true))
-				behind.currentDisk().stall(8 * time.Second) // it answers, but stores no entries
+				behind.currentDisk().stall(8 * time.Second) // it responds, but stores no entries
 				time.Sleep(5 * time.Second)
 				damaged.kill()
 				if err := c.tryHealing(damaged); err != nil {
@@ -182,13 +182,13 @@ func TestHealedMemberVotesOnlyWithItsEntries(t *testing.T) {
 				if now := damaged.process().engine.Node().Stats()["term"]; now != term {
 					c.violate("%s has forgotten term %s, and would follow a leader of term %s", damaged.name, term, now)
 				}
-				time.Sleep(time.Second) // later, the greeting of the other member would also keep it from voting
+				time.Sleep(time.Second) // later, the other member's greeting would also keep it from voting
 				if reason, _ := damaged.process().port.greeter.Restriction(); reason == "" {
 					c.violate("%s may vote before it has its entries", damaged.name)
 				}
 				time.Sleep(3 * time.Minute)
 				if id, _ := other(leader).process().engine.Node().Leader(); id != 0 {
-					return errors.New("a member without any entry has elected a leader")
+					return errors.New("a member with no log entries helped elect a leader")
 				}
 				return nil
 			})
@@ -203,7 +203,7 @@ func TestOnlyAMinorityHeals(t *testing.T) {
 		m1.kill()
 		m2.kill()
 		if c.tryHealing(m1) == nil {
-			return errors.New("m1 heals while m2 is down")
+			return errors.New("m1 healed while m2 was down")
 		}
 		c.restart(m2)
 		if err := c.tryHealing(m1); err != nil {
@@ -212,14 +212,14 @@ func TestOnlyAMinorityHeals(t *testing.T) {
 		m2.kill()
 		c.restart(m1)
 		if c.tryHealing(m2) == nil {
-			return errors.New("m2 heals before m1 has caught up")
+			return errors.New("m2 healed before m1 had caught up")
 		}
 		if err := c.waitFor("m1 votes again", settleTimeout, c.isRecovered); err != nil {
 			return err
 		}
 		m1.kill()
 		if c.tryHealing(m1) == nil {
-			return errors.New("m1 heals twice in a week")
+			return errors.New("m1 healed twice in a week")
 		}
 		return nil
 	})
@@ -271,7 +271,7 @@ func (c *corruptionWorld) storm() error {
 	const minRounds, maxRounds, minHealings = 5, 40, 2
 	for round := 0; round < minRounds || c.healings < minHealings; round++ {
 		if round == maxRounds {
-			return errors.New("the members do not heal")
+			return errors.New("the members did not heal")
 		}
 		var faults sync.WaitGroup
 		for _, m := range c.machines {
@@ -283,7 +283,7 @@ func (c *corruptionWorld) storm() error {
 					time.Sleep(delay)
 					m.kill()
 					m.passAWeek()
-					_ = c.tryHealing(m) // otherwise it runs with its damage
+					_ = c.tryHealing(m) // otherwise it keeps running with the corruption
 					c.restart(m)
 				})
 			case 2:

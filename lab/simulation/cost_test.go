@@ -26,7 +26,7 @@ func TestMessageNeedsFewSyncs(t *testing.T) {
 		}
 		for _, m := range w.machines {
 			syncs := m.currentDisk().syncs.Load()
-			t.Logf("%s has synced %d times for %d messages", m.name, syncs, messages)
+			t.Logf("%s synced %d times for %d messages", m.name, syncs, messages)
 			if least, most := int64(messages), int64(messages*perMessage+shared); syncs < least || syncs > most {
 				t.Errorf("want %d to %d syncs", least, most)
 			}

@@ -64,7 +64,7 @@ var hostFaults = map[string]func(s *site){
 		s.expectFailover(0, maxFastFailover)
 	},
 	"broken sync": func(s *site) {
-		time.Sleep(15 * time.Second) // the service reports no shorter failure
+		time.Sleep(15 * time.Second) // the service doesn't report shorter failures
 		s.reportSync(tables.FailedMailbox{Mailbox: tables.AllMailboxes})
 		s.cutPower(s.active)
 		s.expectFailover(minSlowFailover, maxSlowFailover)
@@ -280,7 +280,7 @@ func (s *site) expectNoFailover(within time.Duration) {
 	s.t.Helper()
 	time.Sleep(within)
 	if within > 0 && s.hasFailedOver() {
-		s.t.Fatalf("the database has failed over within %v", within)
+		s.t.Fatalf("the database failed over within %v", within)
 	}
 }
 
@@ -290,7 +290,7 @@ func (s *site) expectFailover(earliest, latest time.Duration) {
 	s.expectNoFailover(earliest)
 	for !s.hasFailedOver() {
 		if time.Since(began) > latest {
-			s.t.Fatalf("the database has not failed over within %v", latest)
+			s.t.Fatalf("the database did not fail over within %v", latest)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}

@@ -51,17 +51,17 @@ func TestIdleMemberRarelySyncs(t *testing.T) {
 		time.Sleep(minutes * time.Minute)
 		for _, m := range w.machines {
 			if syncs := m.currentDisk().syncs.Load(); syncs > minutes*perMinute {
-				t.Errorf("%s has synced %d times in %d minutes", m.name, syncs, minutes)
+				t.Errorf("%s synced %d times in %d minutes", m.name, syncs, minutes)
 			}
 			v := m.process().engine.State().View()
 			b, _ := v.Boundary()
 			age := time.Since(v.Tables.Applied().Time.Std())
 			v.Close()
 			if b.GraceUntil != 0 || b.FollowJumpAt != 0 {
-				t.Errorf("%s takes the rest for an outage or a jump of the clocks", m.name)
+				t.Errorf("%s mistook the idle period for an outage or a clock jump", m.name)
 			}
 			if age > 30*time.Second {
-				t.Errorf("the time of %s is %v old", m.name, age)
+				t.Errorf("the time on %s is %v old", m.name, age)
 			}
 		}
 		if !w.ready() {

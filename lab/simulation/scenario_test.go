@@ -30,7 +30,7 @@ func TestScenarios(t *testing.T) {
 				queued = max(queued, r.QueuedDeliveryDelay)
 			}
 			if !t.Failed() {
-				t.Logf("%s: refuses %d messages, accepts again after %.1fs, delivers new mail within %.1fs, deferred mail within %.1fs",
+				t.Logf("%s: rejected %d messages, accepted again after %.1fs, delivered new mail within %.1fs, deferred mail within %.1fs",
 					e, refused, accepting.Seconds(), delivering.Seconds(), queued.Seconds())
 			}
 		})
@@ -41,7 +41,7 @@ func TestScenarios(t *testing.T) {
 // prints a command to reproduce the run.
 func checkScenario(t *testing.T, e Scenario, seed int64, length time.Duration) (r ScenarioResult) {
 	o := withTrace(Options{Length: length, Dir: t.TempDir()})
-	o.Seed = 101*seed + int64(slices.Index(Scenarios(), e)) // so that the episodes of a round make different choices
+	o.Seed = 101*seed + int64(slices.Index(Scenarios(), e)) // so that a round's episodes make different choices
 	o.Topology = topologyFor(t, o.Seed)
 	t.Run(fmt.Sprint(seed), func(t *testing.T) {
 		synctest.Test(t, func(*testing.T) { r = RunScenario(o, e) })

@@ -117,7 +117,7 @@ func TestSeeds(t *testing.T) {
 	next.Store(first)
 	for worker := range runtime.GOMAXPROCS(0) {
 		t.Run(fmt.Sprint("worker", worker+1), func(t *testing.T) {
-			t.Parallel() // one simulation cannot use two processors
+			t.Parallel() // a simulation can only use one CPU
 			for seed := next.Add(1) - 1; seed < first+n || time.Now().Before(end); seed = next.Add(1) - 1 {
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
 					o := Options{Seed: seed, Topology: topologyFor(t, seed), Clients: 4, Length: length}

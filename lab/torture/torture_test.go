@@ -119,10 +119,10 @@ func TestChecksDetectDuplicatesAndLeaks(t *testing.T) {
 		t.Errorf("duplicate sent by the client: %v, %v", r.result.Violations, r.result.Duplicates)
 	}
 	if err := (usage{500, 40}).checkGrowth(usage{80, 40}, "m1"); err == nil {
-		t.Error("400 leaked goroutines are not noticed")
+		t.Error("400 leaked goroutines were not detected")
 	}
 	if err := (usage{}).checkGrowth(usage{80, 40}, "m1"); err == nil {
-		t.Error("a member that does not answer is not noticed")
+		t.Error("an unresponsive member was not detected")
 	}
 }
 
