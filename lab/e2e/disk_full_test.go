@@ -113,7 +113,7 @@ func TestUntrustedClientFillsDisks(t *testing.T) {
 	b.awaitReady()
 	awaitDeferral(restarted, large)
 	for _, m := range b.Members {
-		b.eventually(m.Name+" accepts another untrusted client", func() error { return sendFromAddress("127.0.8.1", m.SMTP, "a@example.org", small) })
+		b.eventually(m.Name+" accepts another client", func() error { return sendFromAddress("127.0.8.1", m.SMTP, "a@example.org", small) })
 	}
 
 	const remedy = "safetynet purge --client 127.0.9.0/24"
