@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -60,6 +61,10 @@ If your recipients are in LDAP, keep Postfix in front of mailraft, or use one of
 // since it may quote a file that wasn't meant to be an address list.
 func importAndReport(s *session) error {
 	err := importFile(s)
+	var p *api.Problem
+	if errors.As(err, &p) && p.Status == http.StatusUnprocessableEntity {
+		return err // the member has seen the file, so keep its own account of the failure
+	}
 	if code := exitCode(err); code == exitConfig || code == exitUsage || errors.As(err, new(*os.PathError)) {
 		req := api.ImportRequest{Source: cmp.Or(s.String("source"), filepath.Base(s.argument)), Unreadable: true}
 		_, _ = post[api.Change](s, "/v1/import", nil, &req) // always fails

@@ -66,10 +66,11 @@ func wrapUsageError(c *cli.Context, err error, _ bool) error {
 // exitCodeForHTTP maps API status codes to exit codes. Any other status results
 // in exitFailed.
 var exitCodeForHTTP = map[int]int{
-	http.StatusBadRequest:         exitUsage,
-	http.StatusNotFound:           exitNotFound,
-	http.StatusForbidden:          exitNotAllowed,
-	http.StatusServiceUnavailable: exitNoQuorum,
+	http.StatusBadRequest:          exitUsage,
+	http.StatusUnprocessableEntity: exitUsage,
+	http.StatusNotFound:            exitNotFound,
+	http.StatusForbidden:           exitNotAllowed,
+	http.StatusServiceUnavailable:  exitNoQuorum,
 }
 
 // exitCode returns the exit code for a command that returned err.

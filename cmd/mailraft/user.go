@@ -57,11 +57,16 @@ func userCommand() *cli.Command {
 }
 
 func addUser(s *session) error {
+	u := users.User{Name: s.argument, Senders: s.StringSlice("sender")}
+	if err := u.Validate(); err != nil {
+		return usageError("%w", err)
+	}
+
 	password, err := newPassword(s)
 	if err != nil {
 		return err
 	}
-	if err := users.Add(s.String("file"), users.User{Name: s.argument, Senders: s.StringSlice("sender")}, password); err != nil {
+	if err := users.Add(s.String("file"), u, password); err != nil {
 		return fmt.Errorf("add %s: %w", s.argument, err)
 	}
 	return nil

@@ -22,14 +22,19 @@ var (
 	ErrUserExists = errors.New("the user already exists")
 )
 
+// Validate returns an error unless u can be stored in a user file.
+func (u User) Validate() error {
+	if !isValidName(u.Name) {
+		return fmt.Errorf("invalid username %q: must be 1 to %d bytes with no spaces or colons", u.Name, maxName)
+	}
+	return checkSenders(u.Senders)
+}
+
 // Add adds a user to the file at path, creating the file if necessary. It
 // returns ErrUserExists if the user already exists with a different password or
 // senders. Repeating an identical Add succeeds.
 func Add(path string, u User, password string) error {
-	if !isValidName(u.Name) {
-		return fmt.Errorf("invalid username %q: must be 1 to %d bytes with no spaces or colons", u.Name, maxName)
-	}
-	if err := errors.Join(checkSenders(u.Senders), checkPassword(password)); err != nil {
+	if err := errors.Join(u.Validate(), checkPassword(password)); err != nil {
 		return err
 	}
 	return editFile(path, true /* create */, func(lines []string) ([]string, error) {
