@@ -9,9 +9,10 @@ import (
 	"mailraft/resubmit"
 )
 
-// This file connects the engine to package resubmit. When a mailbox server
-// fails, the leader activates another copy of its database and resubmits recent
-// mail. Resubmission adds load, so it pauses under back pressure.
+// This file connects the engine to packages activemanager and resubmit. When a
+// mailbox server fails, the leader activates another copy of its database and
+// resubmits recent mail. Resubmission adds load, so it pauses under back
+// pressure.
 
 // runLeaderTasks runs for one Raft term as leader, until ctx is done.
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {

@@ -47,7 +47,7 @@ const (
 	windowPollInterval  = 10 * time.Millisecond  // used while a request's window is full
 	minBackoff          = 100 * time.Millisecond // after an error; doubles up to maxBackoff
 	maxBackoff          = 5 * time.Second
-	pressureGracePeriod = 2 * maxProbeInterval // time for all members to report their pressure to a new leader
+	pressureGracePeriod = 2 * MaxReportInterval // time for all members to report their pressure to a new leader
 )
 
 // Request describes an open resubmit request. Its counts include the mail that

@@ -161,6 +161,12 @@ func (r *testRequests) checkSuspends(t *testing.T, want ...string) {
 	}
 }
 
+// sleep advances virtual time by d and waits for all other goroutines to block.
+func sleep(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
 // checkNear fails the test unless n is within 5% of want, plus an allowance of burst.
 func checkNear(t *testing.T, name string, n, want, burst int) {
 	t.Helper()

@@ -3,6 +3,7 @@ package resubmit
 import (
 	"fmt"
 	"slices"
+	"time"
 )
 
 // Back pressure slows a member down before it runs out of disk space or memory,
@@ -111,6 +112,10 @@ type Pressure struct {
 	Level     Level      `json:"level"`
 	Resources []Resource `json:"resources"`
 }
+
+// MaxReportInterval is the longest that a member normally waits between reports
+// of its Pressure to the leader.
+const MaxReportInterval = 5 * time.Second
 
 // PressureOf combines resource readings into a Pressure.
 func PressureOf(rs ...Resource) Pressure {

@@ -10,8 +10,8 @@
 // The main type is [Term], which represents one term as leader. Start reading
 // at [Term.RunDuties] and runRound, which lists every task. The tasks are
 // methods of duties, which adds the loop's timers and cursors to a Term. Term
-// also implements the interfaces that package resubmit uses to manage mailbox
-// databases and resubmit requests.
+// also implements the interfaces that packages activemanager and resubmit use
+// to manage mailbox databases and resubmit requests.
 //
 // The package only reads the state and proposes entries, and keeps nothing that
 // the next leader would need. New mail waits while an entry is applied, so bulk

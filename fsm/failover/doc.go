@@ -1,6 +1,6 @@
 // Package failover is the part of the replicated state machine that manages
 // mailbox databases. It doesn't decide when to fail over. That's the job of the
-// Active Manager, in package resubmit.
+// Active Manager, in package resubmit/activemanager.
 //
 // A mailbox database (tables.Database) is a group of mailboxes stored in one or
 // more copies. Mail is delivered to the active copy and replicated to the

@@ -15,6 +15,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
+	"mailraft/resubmit/activemanager"
 )
 
 // This file detects dead hosts. A mailbox server that's restarting, hung or
@@ -26,7 +27,7 @@ import (
 //
 // Every voter pings the hosts. Once the active copy's host has been silent to
 // the leader for host-failover-after, the leader calls ConfirmDead to have the
-// voters vote on it. See resubmit/DESIGN.md.
+// voters vote on it. See resubmit/activemanager/DESIGN.md.
 
 const (
 	pingInterval     = 500 * time.Millisecond // also the timeout for each ping
@@ -49,7 +50,7 @@ type Detector struct {
 	State  *fsm.FSM
 	Caller link.Caller
 	// Manager decides on failovers while this member is the leader.
-	Manager *resubmit.Manager
+	Manager *activemanager.Manager
 	// Pressure returns this member's back pressure, which Manager expects along
 	// with any probe results.
 	Pressure func() resubmit.Pressure
@@ -58,7 +59,7 @@ type Detector struct {
 	Ping func(ctx context.Context, addr string) error
 
 	mu         sync.Mutex
-	watch      *resubmit.Watch // set by Run, before any host can be found silent
+	watch      *activemanager.Watch // set by Run, before any host can be found silent
 	histories  map[mail.MemberID]pingHistory
 	majorityAt time.Time // start of the last round in which a majority of the voters responded
 }
@@ -85,7 +86,7 @@ type pingHistory struct {
 
 // Run pings the hosts until ctx is done. watch runs this member's health checks
 // (probes) of the copies, whose results are sent with its votes.
-func (d *Detector) Run(ctx context.Context, watch *resubmit.Watch) {
+func (d *Detector) Run(ctx context.Context, watch *activemanager.Watch) {
 	d.mu.Lock()
 	d.watch = watch
 	d.mu.Unlock()

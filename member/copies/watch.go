@@ -2,8 +2,8 @@
 // view, so that the cluster can fail over when a mailbox server dies. It only
 // gathers evidence. The leader decides whether a copy is healthy, based on
 // reports from a majority of the members. The reports go to its
-// resubmit.Manager. Each one also carries the sender's back pressure, so that
-// the leader can pause resubmission.
+// activemanager.Manager. Each one also carries the sender's back pressure, so
+// that the leader can pause resubmission.
 //
 // [NewWatch] sets up the health checks and reports their results (findings) to
 // the leader. [Detector] pings the servers' hosts, so that a dead host can be
@@ -30,6 +30,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/internal/mail"
 	"mailraft/resubmit"
+	"mailraft/resubmit/activemanager"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -40,7 +41,7 @@ type WatchConfig struct {
 	State      *fsm.FSM
 	Leader     func() (id mail.MemberID, addr string) // id is 0 if there's no leader
 	Caller     link.Caller
-	Manager    *resubmit.Manager // receives the findings directly while this member is the leader
+	Manager    *activemanager.Manager // receives the findings directly while this member is the leader
 	Pressure   func() resubmit.Pressure
 	Deliverer  *deliver.Deliverer
 	Transports map[string]deliver.Transport // keyed by address scheme
@@ -50,9 +51,9 @@ type WatchConfig struct {
 // NewWatch returns a watch that checks every database copy whose transport
 // supports probing, and reports its findings to the leader, along with this
 // member's back pressure. The caller must run it.
-func NewWatch(c WatchConfig) *resubmit.Watch {
-	return &resubmit.Watch{
-		Targets: func() ([]resubmit.Target, time.Duration) {
+func NewWatch(c WatchConfig) *activemanager.Watch {
+	return &activemanager.Watch{
+		Targets: func() ([]activemanager.Target, time.Duration) {
 			// The watch also needs the current failover-after parameter.
 			return c.targets(), c.State.Settings().Params.FailoverAfter
 		},
@@ -68,7 +69,7 @@ func NewWatch(c WatchConfig) *resubmit.Watch {
 
 // targets returns the copies to probe. Witnesses don't probe, so it returns nil
 // on a witness, or on a new member that doesn't know yet whether it is one.
-func (w WatchConfig) targets() (list []resubmit.Target) {
+func (w WatchConfig) targets() (list []activemanager.Target) {
 	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
 		return nil
 	}
@@ -94,7 +95,7 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 				testMailbox = ""
 			}
 
-			list = append(list, resubmit.Target{
+			list = append(list, activemanager.Target{
 				Database:    d.Name,
 				Copy:        c.Name,
 				Addr:        c.Addr,
@@ -111,22 +112,22 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 // sendTest delivers a test message to a copy and returns the outcome and the
 // server's reply. A failure only counts as a rejection if it could affect all
 // of the server's mailboxes. Anything else is inconclusive.
-func (w WatchConfig) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
+func (w WatchConfig) sendTest(ctx context.Context, t activemanager.Target) (activemanager.TestResult, string) {
 	result := w.Deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
 	switch {
 	case result.Reply.Code/100 == 2:
-		return resubmit.TestStored, result.Reply.String()
+		return activemanager.TestStored, result.Reply.String()
 	case result.BlamesServer():
-		return resubmit.TestRejected, result.Reply.String()
+		return activemanager.TestRejected, result.Reply.String()
 	}
-	return resubmit.TestInconclusive, result.Reply.String()
+	return activemanager.TestInconclusive, result.Reply.String()
 }
 
 // findings is a member's report to the leader, containing its health check
 // results and its own back pressure.
 type findings struct {
-	Copies   []resubmit.Finding `json:"copies"`
-	Pressure resubmit.Pressure  `json:"pressure"`
+	Copies   []activemanager.Finding `json:"copies"`
+	Pressure resubmit.Pressure       `json:"pressure"`
 }
 
 // findingsMethod is the RPC that sends findings to the leader. The response
@@ -135,7 +136,7 @@ var findingsMethod = link.Method[findings, []string]{Kind: 0x28}
 
 // sendFindings reports to the leader and returns the names of the databases
 // that it wants tested.
-func (w WatchConfig) sendFindings(ctx context.Context, found []resubmit.Finding) (suspects []string, err error) {
+func (w WatchConfig) sendFindings(ctx context.Context, found []activemanager.Finding) (suspects []string, err error) {
 	leader, addr := w.Leader()
 	switch leader {
 	case 0:
@@ -149,7 +150,7 @@ func (w WatchConfig) sendFindings(ctx context.Context, found []resubmit.Finding)
 
 // HandleFindings registers the RPC handler that passes other members' findings
 // to manager. They're only acted on while this member is the leader.
-func HandleFindings(mux link.Mux, manager *resubmit.Manager) {
+func HandleFindings(mux link.Mux, manager *activemanager.Manager) {
 	findingsMethod.Handle(mux, func(_ context.Context, peer pki.Identity, f findings) ([]string, error) {
 		if peer.Role != pki.RoleMember {
 			return nil, mail.Replyf(550, "5.7.1", "%q is not a member", peer.Name)

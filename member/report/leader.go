@@ -4,7 +4,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/resubmit/activemanager"
 	"maps"
 	"slices"
 )
@@ -12,7 +12,7 @@ import (
 // LeaderView returns the part of the cluster status that only the leader knows.
 // This includes the databases that can't fail over and, from the heartbeats,
 // each member's log progress and clock offset.
-func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
+func LeaderView(node *cluster.Node, manager *activemanager.Manager) api.LeaderView {
 	// Log time is the clock that the leader uses to timestamp log entries. It's
 	// trusted if a majority of the members' clocks agree. ahead is how far log
 	// time is ahead of those clocks, and may be negative.

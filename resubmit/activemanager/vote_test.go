@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/resubmit"
 )
 
 // Every member suddenly claims that a copy has been failing for a day. That
@@ -35,23 +36,23 @@ func TestHighestReportedPressure(t *testing.T) {
 			b.silent[id] = true
 		}
 		b.lead(t)
-		queue := Meter{Name: "queue", Medium: 10, High: 20}
-		check := func(name string, wantLevel Level, wantReason string) {
+		queue := resubmit.Meter{Name: "queue", Medium: 10, High: 20}
+		check := func(name string, wantLevel resubmit.Level, wantReason string) {
 			t.Helper()
 			level, reason := b.manager.Pressure(func(id mail.MemberID) string { return fmt.Sprintf("m%d", id) })
 			if level != wantLevel || reason != wantReason {
 				t.Errorf("%s: got %s because of %q, expected %s because of %q", name, level, reason, wantLevel, wantReason)
 			}
 		}
-		b.manager.RecordReport(8, nil, PressureOf(queue.Update(12)))
-		b.manager.RecordReport(9, nil, PressureOf(queue.Update(30)))
-		b.manager.RecordReport(7, nil, PressureOf(queue.Update(31)))
-		check("three members", High, "m7: queue: 31, high threshold is 20")
+		b.manager.RecordReport(8, nil, resubmit.PressureOf(queue.Update(12)))
+		b.manager.RecordReport(9, nil, resubmit.PressureOf(queue.Update(30)))
+		b.manager.RecordReport(7, nil, resubmit.PressureOf(queue.Update(31)))
+		check("three members", resubmit.High, "m7: queue: 31, high threshold is 20")
 		sleep(20 * time.Second)
-		b.manager.RecordReport(8, nil, PressureOf(queue.Update(12)))
+		b.manager.RecordReport(8, nil, resubmit.PressureOf(queue.Update(12)))
 		sleep(20 * time.Second)
-		check("two reports are too old", Medium, "m8: queue: 12, medium threshold is 10")
+		check("two reports are too old", resubmit.Medium, "m8: queue: 12, medium threshold is 10")
 		sleep(20 * time.Second)
-		check("all reports are too old", Normal, "")
+		check("all reports are too old", resubmit.Normal, "")
 	})
 }

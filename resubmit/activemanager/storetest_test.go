@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/resubmit"
 )
 
 // testSite is a cluster whose members run a real Watch. The test controls how
@@ -49,7 +50,7 @@ func (s *testSite) start() {
 	for _, id := range s.voters {
 		w := &Watch{Targets: func() ([]Target, time.Duration) { return s.targets(id), failoverAfter }, Probe: s.probe, Test: s.test, Logger: s.log}
 		w.Send = func(_ context.Context, found []Finding) ([]string, error) {
-			s.manager.RecordReport(id, found, Pressure{})
+			s.manager.RecordReport(id, found, resubmit.Pressure{})
 			return s.manager.Suspects(), nil
 		}
 		wg.Go(func() { time.Sleep(time.Duration(id) * 1300 * time.Millisecond); w.Run(ctx) })

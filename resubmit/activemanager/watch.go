@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"cmp"
@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/resubmit"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -30,7 +31,7 @@ import (
 
 const (
 	minProbeInterval = time.Second
-	maxProbeInterval = 5 * time.Second
+	maxProbeInterval = resubmit.MaxReportInterval
 	// maxFailingInterval caps the probe interval of a failing copy, so that
 	// OnRecover can resume delivery within 5 seconds of a recovery.
 	maxFailingInterval  = 4 * time.Second

@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"slices"
@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/internal/mail"
+	"mailraft/resubmit"
 )
 
 const noOther = "no other copy can be activated "
@@ -363,7 +364,7 @@ func TestManagerThatDoesNotLeadKeepsNoVotes(t *testing.T) {
 		if len(b.manager.votes) != 0 {
 			t.Error("votes are kept after the term")
 		}
-		b.manager.RecordReport(2, []Finding{{Database: "DB1", Copy: "a"}}, Pressure{})
+		b.manager.RecordReport(2, []Finding{{Database: "DB1", Copy: "a"}}, resubmit.Pressure{})
 		if len(b.manager.votes) != 0 {
 			t.Error("a report after the term is recorded")
 		}

@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/internal/mail"
+	"mailraft/resubmit"
 )
 
 // testBoundary is an in-memory Boundary whose members report each copy's health
@@ -117,7 +118,7 @@ func (b *testBoundary) report(m *Manager, id mail.MemberID) {
 	silent := b.silent[id]
 	b.mu.Unlock()
 	if !silent {
-		m.RecordReport(id, found, Pressure{})
+		m.RecordReport(id, found, resubmit.Pressure{})
 	}
 }
 

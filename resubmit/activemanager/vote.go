@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/resubmit"
 )
 
 // Members probe each database copy and report their findings to the leader.
@@ -38,7 +39,7 @@ func (v vote) isCurrent(s *State, c *Copy, now time.Time) bool {
 // receivedPressure is a member's latest report of its back pressure, that is,
 // how close it is to its disk, memory and queue limits.
 type receivedPressure struct {
-	Pressure
+	resubmit.Pressure
 	received time.Time
 }
 
@@ -53,7 +54,7 @@ type receivedPressure struct {
 // opposite, and its start never moves back. For example, if a member claims a
 // day of failures but said the copy was healthy 5 seconds ago, we count 5
 // seconds.
-func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p Pressure) {
+func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p resubmit.Pressure) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.termStart.IsZero() {
@@ -240,7 +241,7 @@ const pressureLifetime = 30 * time.Second
 // Pressure returns the highest back pressure level that any member has reported
 // recently, and the reason for it. The reason is prefixed with the result of
 // calling name for that member.
-func (m *Manager) Pressure(name func(mail.MemberID) string) (level Level, reason string) {
+func (m *Manager) Pressure(name func(mail.MemberID) string) (level resubmit.Level, reason string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(m.pressures)) { // sorted so that ties always go to the same member

@@ -1,4 +1,4 @@
-package resubmit
+package activemanager
 
 import (
 	"cmp"
