@@ -8,8 +8,8 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // This file manages the credentials that members and API clients authenticate
@@ -94,7 +94,7 @@ func (p *plan) checkRotation(skipWait bool) error {
 		return err
 	}
 	for _, m := range info.Members {
-		getToken := mail.ShellCommand("mailraft boundary token --replace", m.Name)
+		getToken := phrase.ShellCommand("mailraft boundary token --replace", m.Name)
 		switch {
 		case !m.Behind:
 		case skipWait:

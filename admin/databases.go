@@ -9,8 +9,8 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // This file handles requests to show and configure mailbox databases and their
@@ -115,7 +115,7 @@ func (p *plan) checkUnreplicated(d tables.Database, copy, confirmation string) e
 	if !p.isConfirmed(confirmation, d.Name) {
 		return api.Forbiddenf("%s; activate that copy and enable the accounts until they have been replicated, "+
 			"or discard the mailboxes with %s",
-			loss, mail.ShellCommand("--confirm", d.Name))
+			loss, phrase.ShellCommand("--confirm", d.Name))
 	}
 	p.warn(loss)
 	return nil

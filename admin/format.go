@@ -6,7 +6,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // These functions format directory objects as the old and new values shown for
@@ -25,8 +25,8 @@ func formatDomain(d api.Domain) string {
 	if d.HasList {
 		s += " has-list"
 	}
-	// mail.Prefix returns "" for an empty value, so unset fields are omitted.
-	return s + mail.Prefix(" delimiters=", d.Delimiters) + mail.Prefix(" database=", d.Database) + mail.Prefix(" next-hop=", d.NextHop)
+	s += phrase.Prefix(" delimiters=", d.Delimiters)
+	return s + phrase.Prefix(" database=", d.Database) + phrase.Prefix(" next-hop=", d.NextHop)
 }
 
 // formatMailbox returns a string such as "database=DB1 aliases=a@x,b@x
@@ -39,7 +39,7 @@ func formatMailbox(m api.Mailbox) string {
 		s += " aliases=" + strings.Join(m.Aliases, ",")
 	}
 	for _, source := range m.Sources {
-		s += mail.Prefix(" source=", source.Name)
+		s += phrase.Prefix(" source=", source.Name)
 		if hasOnlySome := len(source.Aliases) != len(m.Aliases) && len(source.Aliases) > 0; hasOnlySome {
 			s += "(" + strings.Join(source.Aliases, ",") + ")"
 		}
@@ -49,5 +49,5 @@ func formatMailbox(m api.Mailbox) string {
 
 func formatGroup(g api.AddressGroup) string {
 	members := english.Plural(len(g.Members), "member", "" /* plural */) + ": " + strings.Join(g.Members, ",")
-	return members + mail.Prefix(" source=", strings.Join(g.Sources, ","))
+	return members + phrase.Prefix(" source=", strings.Join(g.Sources, ","))
 }

@@ -10,8 +10,8 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // hostPlan plans maintenance of a mailbox server by acting on every database
@@ -44,7 +44,7 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	if p.op == ops.Vacate || p.op == ops.Handover {
 		p.reason = "away from " + strings.ToLower(p.host)
 	}
-	p.reason += mail.Prefix(": ", req.Reason)
+	p.reason += phrase.Prefix(": ", req.Reason)
 
 	// If the server that would take over is still coming back from its own
 	// reboot, give it a moment.
@@ -144,7 +144,7 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	switch {
 	case isSuspended || c.Lag != 0:
 		p.explainNotMoved(d, fmt.Sprintf("remains on copy %s: copy %s is suspended or lagged; to activate it anyway: %s",
-			d.Active, c.Name, mail.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name)))
+			d.Active, c.Name, phrase.ShellCommand("mailraft database activate", d.Name, "--copy", c.Name)))
 	case p.isUsable(d, c):
 		p.activate(d, c)
 	default:

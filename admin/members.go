@@ -16,6 +16,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -97,7 +98,7 @@ func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound err
 		if req.Stolen {
 			warning = theftWarning
 		} else if !p.isConfirmed(req.Consent, f.Name) {
-			return api.Forbiddenf("%s. To accept the loss, use %s", warning, mail.ShellCommand("--confirm", f.Name))
+			return api.Forbiddenf("%s. To accept the loss, use %s", warning, phrase.ShellCommand("--confirm", f.Name))
 		}
 		p.warn(warning)
 
@@ -249,7 +250,7 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 		dead.Name, english.Plural(len(onlyOnDead), "message", ""), bytes, onlyOnDead[0].ID)
 	if !p.isConfirmed(req.Consent, dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To accept the loss, use %s",
-			text, mail.ShellCommand("--confirm", dead.Name))
+			text, phrase.ShellCommand("--confirm", dead.Name))
 	}
 	p.warn(text)
 	return nil
@@ -315,7 +316,7 @@ func (p *plan) checkShadowServers(leaving tables.Member) error {
 	}
 	return api.Conflictf("stopping %s would leave fewer than %s would be deferred with 451; "+
 		"start another member or free up its disk first, or use: %s",
-		leaving.Name, problem, mail.ShellCommand("mailraft boundary drain", leaving.Name, "--now"))
+		leaving.Name, problem, phrase.ShellCommand("mailraft boundary drain", leaving.Name, "--now"))
 }
 
 // maxHoldersNeeded returns the highest HoldersNeeded of any shard after op is

@@ -10,6 +10,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file guards against parameter changes that destroy mail. Three
@@ -85,7 +86,7 @@ func (p *plan) requireConfirmation(confirm, loss string) error {
 		return nil
 	}
 	return api.Forbiddenf("%s. No changes made. Check the values, then add %s to proceed",
-		loss, mail.ShellCommand("--confirm", name))
+		loss, phrase.ShellCommand("--confirm", name))
 }
 
 // countFinishedBefore counts the messages that finished, or were delivered to a

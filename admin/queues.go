@@ -13,6 +13,7 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -242,13 +243,13 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 // after resuming either all queues or named ones, since neither undoes the other.
 func (p *plan) warnStillSuspended(resumesAll bool) {
 	for s := range p.view.Suspensions() {
-		cause := mail.Prefix(" by ", s.By) + mail.Prefix(": ", s.Reason)
+		cause := phrase.Prefix(" by ", s.By) + phrase.Prefix(": ", s.Reason)
 		switch isGlobal := s.Key == mail.EveryQueue; {
 		case isGlobal && !resumesAll:
 			p.warnf("all queues remain suspended%s; to resume them: mailraft queue resume --all", cause)
 		case !isGlobal && resumesAll:
 			p.warnf("queue %s remains suspended%s; to resume it: %s",
-				s.Key, cause, mail.ShellCommand("mailraft queue resume", string(s.Key)))
+				s.Key, cause, phrase.ShellCommand("mailraft queue resume", string(s.Key)))
 		}
 	}
 }

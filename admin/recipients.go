@@ -9,6 +9,7 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // This file administers recipient verification. In a verified domain, members
@@ -90,7 +91,7 @@ func (c *verifyCheck) probeServer(server string, d api.Domain) error {
 	if isUnlisted && c.Recipients.IsUnknown(c.ctx, server, postmaster) {
 		c.warnings = append(c.warnings, "the mailbox server does not "+
 			"recognize "+postmaster+"; mail to it will be accepted and then bounced "+
-			"unless you forward it: "+mail.ShellCommand("mailraft directory group add", postmaster, "--member", "ADDRESS"))
+			"unless you forward it: "+phrase.ShellCommand("mailraft directory group add", postmaster, "--member", "ADDRESS"))
 	}
 	return nil
 }
@@ -162,7 +163,7 @@ func planCacheFlush(p *plan, req api.RecipientsRequest) error {
 		}
 		if _, needsVerification := directory.NeedsVerification(p.view, a); !needsVerification {
 			return api.Conflictf("%s is not verified against a mailbox server; see: %s",
-				text, mail.ShellCommand("mailraft directory resolve", text))
+				text, phrase.ShellCommand("mailraft directory resolve", text))
 		}
 		p.addItems(newItem(ops.Recipient, text, ops.Forget))
 	}

@@ -7,8 +7,8 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // planCopyReport plans recording a report from the program that replicates a
@@ -146,7 +146,7 @@ func fillCopyNames(d tables.Database, req *api.CopyReport) error {
 	case len(d.Copies) > 2 && (req.Copy == "" || req.From == ""):
 		return api.Conflictf(
 			"database %s has %d copies, so the report must specify the synced copy and its source: %s", d.Name, len(d.Copies),
-			mail.ShellCommand("mailraft database report", d.Name, "--copy", "NAME", "--from", "NAME", "--data-through", "TIME"))
+			phrase.ShellCommand("mailraft database report", d.Name, "--copy", "NAME", "--from", "NAME", "--data-through", "TIME"))
 	case req.Copy == "" && req.From == "":
 		req.Copy, req.From = otherCopy(d.Active), d.Active
 	case req.Copy == "":

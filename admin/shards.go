@@ -7,6 +7,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -42,7 +43,7 @@ func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) erro
 			"%s. First start any members that are down, or add one to the shard, and wait for them to fetch the mail. If %s has failed, "+
 				"replace it instead. To remove a whole shard, drain its members and wait for its mail to expire. To accept the risk, "+
 				"use %s",
-			text, removed.Name, mail.ShellCommand("--confirm", removed.Name))
+			text, removed.Name, phrase.ShellCommand("--confirm", removed.Name))
 	}
 	p.warn(text)
 	return nil
@@ -101,7 +102,7 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 		return nil
 	}
 	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To create the token anyway, use %s",
-		t.Warning, mail.ShellCommand("--confirm", m.Name))
+		t.Warning, phrase.ShellCommand("--confirm", m.Name))
 }
 
 // enoughDisks is the number of disks that every message should be stored on.

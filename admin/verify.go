@@ -12,6 +12,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file implements "mailraft database verify", a read-only check that
@@ -89,7 +90,7 @@ func planVerification(c *call) (job verification, err error) {
 	// A Maildir is read directly from disk. Any other copy is read over IMAP.
 	if found.IMAP == "" && !strings.HasPrefix(found.Addr, "maildir:") {
 		return job, api.Conflictf("cannot query copy %s of %s without an IMAP address; set one with: %s",
-			name, d.Name, mail.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
+			name, d.Name, phrase.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}
 
 	filter, err := api.ParseFilter(c.query)

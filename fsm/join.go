@@ -9,6 +9,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // Joining the cluster takes two steps. An administrator creates a secret join
@@ -259,7 +260,7 @@ func retireReplaced(t *tables.Tx, m tables.Member, token tables.Token) command.R
 	if !ok || old.RetiredAt != 0 {
 		return command.Reject(535, "5.7.8",
 			"this token is for a member that has already been replaced or removed; create another with: %s",
-			mail.ShellCommand("mailraft boundary token --replace", m.Name))
+			phrase.ShellCommand("mailraft boundary token --replace", m.Name))
 	}
 	if res := checkReplaceable(t, old); res.Rejected != nil {
 		return res

@@ -6,8 +6,8 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // The state stores the serial numbers of each peer's (API client's) valid
@@ -108,7 +108,7 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 	case known:
 		return command.Reject(550, "5.5.0",
 			"%s already exists; choose another name, or remove it first: %s",
-			peer.Name, mail.ShellCommand("mailraft boundary client remove", peer.Name))
+			peer.Name, phrase.ShellCommand("mailraft boundary client remove", peer.Name))
 	case len(slices.Collect(t.Peers())) >= maxPeers:
 		return command.Reject(452, "4.3.1", "the limit of %d clients has been reached", maxPeers)
 	}

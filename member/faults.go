@@ -5,7 +5,7 @@ import (
 	"net"
 
 	"mailraft/internal/logbuffer"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/datadir"
 	"mailraft/smtpd"
 )
@@ -45,7 +45,7 @@ func (m *Member) checkFaults() []string {
 		faults = append(faults, fault)
 	}
 	if err := m.checkIdentity(); err != nil {
-		replace := mail.ShellCommand("mailraft boundary token --replace", m.cfg.Name)
+		replace := phrase.ShellCommand("mailraft boundary token --replace", m.cfg.Name)
 		faults = append(faults, fmt.Sprintf("%v; replace the member: %s", err, replace))
 	}
 	faults = append(faults, logbuffer.Stderr.Faults()...)

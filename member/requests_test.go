@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster/repair"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 )
 
@@ -48,7 +49,7 @@ func TestAlertIsForwardedToMemberThatCanSend(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "alert")
 	h := newTestBoundary(t, 2, func(c *config.Config) {
 		if c.Name == "m2" {
-			c.AlertCommand = mail.ShellCommand("tee", file)
+			c.AlertCommand = phrase.ShellCommand("tee", file)
 		}
 	})
 	msg := &api.AlertMessage{Text: "Postfix is down"}

@@ -7,6 +7,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -99,7 +100,7 @@ func (d *Database) DescribeResends(c Copy, r Resends) string {
 	// resubmission, but could lose mail if it isn't true. Only suggest it if
 	// nothing indicates that the copies are synced periodically.
 	if d.CanSuggestLive() {
-		declareLive := mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
+		declareLive := phrase.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
 		hint = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + hint
 	}
 	return fmt.Sprintf("database %s: a failover to copy %s would resubmit the entire Safety Net %sbecause the copy's data-through time "+

@@ -3,7 +3,7 @@ package api
 import (
 	"fmt"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -32,7 +32,7 @@ func (p *Plan) Shortcomings() (list []string) {
 
 // Describe says which mail is missing, and why.
 func (g RequestGap) Describe() string {
-	text := fmt.Sprintf("from %s to %s", g.Start, g.End) + mail.Prefix(", Primary Safety Net on ", g.Member)
+	text := fmt.Sprintf("from %s to %s", g.Start, g.End) + phrase.Prefix(", Primary Safety Net on ", g.Member)
 	if g.Count > 0 {
 		return text + fmt.Sprintf(": no member has the message content for %s", english.Plural(g.Count, "delivery", ""))
 	}

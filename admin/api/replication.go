@@ -7,6 +7,7 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -127,7 +128,7 @@ func DescribeQuarantine(q *Quarantine) string {
 // with their names where known.
 func DescribeUnreplicated(u *Unreplicated) string {
 	return fmt.Sprintf("only copy %s has %s (disabled or not yet replicated)%s",
-		u.Copy, english.Plural(u.Count, "mailbox", ""), mail.Prefix(": ", strings.Join(u.Named, ", ")))
+		u.Copy, english.Plural(u.Count, "mailbox", ""), phrase.Prefix(": ", strings.Join(u.Named, ", ")))
 }
 
 // Describe says how far behind the copy is and when a failover would start losing mail.

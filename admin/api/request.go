@@ -9,6 +9,7 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file defines the types for resubmit requests, which redeliver mail from
@@ -183,7 +184,7 @@ type RequestAlias = tables.RequestAlias
 // it adds a second to include a.Last.
 func AliasResubmitCommand(a RequestAlias) string {
 	format := func(t mail.Time) string { return t.Std().Format(time.RFC3339) }
-	return mail.ShellCommand("mailraft resubmit add", "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS",
+	return phrase.ShellCommand("mailraft resubmit add", "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS",
 		"--start", format(a.First), "--end", format(a.Last.Add(time.Second)), "--watch")
 }
 

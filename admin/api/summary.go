@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // WriteSummary writes a human-readable summary of the status to w: the
@@ -62,5 +63,5 @@ func (a *Action) Describe() string {
 	if a.Host != "" {
 		text += " (on " + a.Host + ")"
 	}
-	return text + mail.Prefix(". ", a.Effect)
+	return text + phrase.Prefix(". ", a.Effect)
 }

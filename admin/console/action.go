@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // action is a change that an administrator is about to make. To prevent
@@ -108,7 +109,7 @@ func (d *dialog) FullCommand() string {
 	if d.Reason == "" {
 		return d.Command
 	}
-	return mail.ShellCommand(d.Command, "--reason", d.Reason)
+	return phrase.ShellCommand(d.Command, "--reason", d.Reason)
 }
 
 // loadDialog returns a loader for the confirmation dialog of plan's action.

@@ -7,8 +7,8 @@ import (
 	"strconv"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // This file builds the confirmation dialogs and API calls for changes to the
@@ -50,7 +50,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 		Text:    "Currently active: copy " + d.Active + ". To resubmit from another time, run the command below with --data-through.",
 		Button:  "Activate copy " + copy,
 		Example: "replacing a disk in the mailbox server",
-		Command: mail.ShellCommand("mailraft database activate", name, "--copy", copy),
+		Command: phrase.ShellCommand("mailraft database activate", name, "--copy", copy),
 		Fields: []field{
 			// These are hidden, because they have neither a Type nor Options.
 			{Name: "copy", Value: copy},
@@ -124,7 +124,7 @@ func describeResubmission(snap snapshot, planned *api.Activation) []string {
 func (r *pageRequest) planMember() (*action, error) {
 	name := r.PathValue("name")
 	op := r.pathOp()
-	a := &action{back: "/", Command: mail.ShellCommand("mailraft boundary", string(op), name)}
+	a := &action{back: "/", Command: phrase.ShellCommand("mailraft boundary", string(op), name)}
 	success := ""
 
 	switch op {

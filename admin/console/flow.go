@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // flowDiagram is a Sankey diagram that shows at a glance where mail is moving
@@ -109,7 +109,7 @@ func describeOutflow(out api.Outflow) flowRow {
 	if out.State == api.FlowSlow || out.State == api.FlowDown {
 		row.Why = out.Note
 	} else {
-		row.Text += mail.Prefix(", ", out.Note)
+		row.Text += phrase.Prefix(", ", out.Note)
 	}
 	return row
 }

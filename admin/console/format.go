@@ -10,6 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
@@ -182,7 +183,7 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"about":    formatAbout,
 		"words":    strings.Fields,
 		"commandLine": func(label, host, command string, args ...string) api.Action {
-			return api.Action{Label: label, Host: host, Command: mail.ShellCommand(command, args...)}
+			return api.Action{Label: label, Host: host, Command: phrase.ShellCommand(command, args...)}
 		},
 		"address": func(a string) template.HTML { // shows the null sender as <>, and allows a line break before the @
 			return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(cmp.Or(a, "<>")), "@", "<wbr>@"))

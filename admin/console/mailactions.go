@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -33,7 +34,7 @@ func (r *pageRequest) planQueue() (*action, error) {
 		selection = "--all"
 	}
 
-	a := &action{back: "/queues", Command: mail.ShellCommand("mailraft queue", string(op), selection)}
+	a := &action{back: "/queues", Command: phrase.ShellCommand("mailraft queue", string(op), selection)}
 	success := ""
 	switch op {
 	case ops.Suspend:
@@ -97,7 +98,7 @@ func (r *pageRequest) completeMessageAction(a *action, op ops.Op, req api.Messag
 		return api.BadRequestf("%v", err)
 	}
 	a.back = "/messages/" + id.String()
-	a.Command = mail.ShellCommand("mailraft message", string(op), id.String())
+	a.Command = phrase.ShellCommand("mailraft message", string(op), id.String())
 	req.IDs = []mail.ID{id}
 	a.commit = r.newCommitFunc("/v1/messages/"+string(op), &req, success)
 	return nil
@@ -132,7 +133,7 @@ func (r *pageRequest) planRedirect() (*action, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.Command = mail.ShellCommand(a.Command, "--to", cmp.Or(to, "ADDRESS"))
+	a.Command = phrase.ShellCommand(a.Command, "--to", cmp.Or(to, "ADDRESS"))
 
 	old := msg.FirstRecipient
 	if msg.RecipientsTotal > 1 {
@@ -184,7 +185,7 @@ func (r *pageRequest) planResubmitMessage() (*action, error) {
 	a := &action{
 		Title:   "Resubmit this message",
 		Example: "user deleted it by mistake",
-		Command: mail.ShellCommand("mailraft resubmit add", msg.ID.String()),
+		Command: phrase.ShellCommand("mailraft resubmit add", msg.ID.String()),
 		back:    "/messages/" + msg.ID.String(),
 	}
 
@@ -206,7 +207,7 @@ func (r *pageRequest) planResubmitMessage() (*action, error) {
 	a.Fields = []field{{Name: "recipient", Label: "To", Value: to, Options: choices}}
 	req := api.CreateResubmitRequest{IDs: []mail.ID{msg.ID}}
 	if to != "" {
-		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
+		a.Command = phrase.ShellCommand(a.Command, "--recipient", to)
 		req.Recipients = []string{to}
 	}
 
@@ -257,7 +258,7 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 			flags = append(flags, "--"+f.Name, f.Value)
 		}
 	}
-	a.Command = mail.ShellCommand("mailraft resubmit add", flags...)
+	a.Command = phrase.ShellCommand("mailraft resubmit add", flags...)
 
 	req := api.CreateResubmitRequest{Database: database, Start: from, End: until}
 	if recipient != "" {
@@ -318,7 +319,11 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 		return nil, err
 	}
 
-	a := &action{reasonOptional: op != ops.Cancel, Command: mail.ShellCommand("mailraft resubmit", string(op), id), back: "/requests/" + id}
+	a := &action{
+		reasonOptional: op != ops.Cancel,
+		Command:        phrase.ShellCommand("mailraft resubmit", string(op), id),
+		back:           "/requests/" + id,
+	}
 	success := "Request " + id
 	switch op {
 	case ops.Suspend:

@@ -12,6 +12,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // overview is the template data for the home page, which shows whether mail is
@@ -367,7 +368,7 @@ func describeEvent(snap snapshot, e *api.BoundaryEvent) eventLine {
 		Mark:   eventMarks[e.Kind],
 		Icon:   cmp.Or(objectIcons[e.Object], "clock"),
 		Text:   e.Text,
-		Detail: joinTexts(e.Reason, e.Detail, mail.Prefix("by ", e.By)),
+		Detail: joinTexts(e.Reason, e.Detail, phrase.Prefix("by ", e.By)),
 		Time:   snap.Minute(e.Time),
 	}
 }

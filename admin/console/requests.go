@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file implements the pages that show the progress of resubmit requests.
@@ -51,7 +51,7 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 		SentShare:      float64(r.Sent) / total,
 		DeliveredShare: float64(r.Delivered) / total,
 	}
-	l.Target += mail.Prefix(", redirected to ", r.ResubmitTo)
+	l.Target += phrase.Prefix(", redirected to ", r.ResubmitTo)
 	if r.RemainingTime > 0 {
 		l.LeftText = formatAbout(r.RemainingTime)
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // serverCard shows the health of one mail server in an installation behind
@@ -61,7 +61,7 @@ func describeServer(snap snapshot, d *api.Database, s api.Server) serverCard {
 	// A silent server has stopped sending reports, so its queue length is
 	// unknown.
 	if s.HasPostfix && !s.Silent {
-		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeMirror())
+		postfix.Detail = countOf(s.Queued, "message") + " queued" + phrase.Prefix(", ", s.DescribeMirror())
 	}
 
 	disk := serverPart{Name: "Disk", Condition: s.Disk}
@@ -91,7 +91,7 @@ func mailboxCondition(snap snapshot, d *api.Database, s api.Server) api.Conditio
 	case s.Behind == nil:
 		return api.Condition{
 			Value: markWarn,
-			Short: "not seeded yet" + mail.Prefix(": ", d.LookupCopy(s.Copy).Replication.DescribeSeeding()),
+			Short: "not seeded yet" + phrase.Prefix(": ", d.LookupCopy(s.Copy).Replication.DescribeSeeding()),
 		}
 	}
 

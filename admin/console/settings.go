@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // This file implements the Settings page, which lists the cluster's parameters,
@@ -115,7 +116,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 		Steps:   []string{"The value is already " + newValue + ", so nothing will change."},
 		Button:  "Save",
 		Example: "ticket 1234",
-		Command: mail.ShellCommand("mailraft config set", p.Name+"="+change.To),
+		Command: phrase.ShellCommand("mailraft config set", p.Name+"="+change.To),
 		Danger:  planned.NeedsConsent,
 		back:    "/settings",
 
@@ -135,7 +136,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 	// as req.Consent.
 	if planned.NeedsConsent {
 		a.Consent = r.Status.Boundary.Name
-		a.Command = mail.ShellCommand(a.Command, "--confirm", a.Consent)
+		a.Command = phrase.ShellCommand(a.Command, "--confirm", a.Consent)
 	}
 
 	a.commit = func(common api.ChangeRequest) (string, error) {
@@ -155,7 +156,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 // default.
 func newValueField(p api.Parameter, value string) field {
 	f := field{Name: "value", Label: "New value", Value: value, Type: "text", Optional: true, Placeholder: p.Default}
-	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), mail.Prefix("; in Exchange: ", p.Exchange))
+	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), phrase.Prefix("; in Exchange: ", p.Exchange))
 	for _, choice := range p.Choices {
 		f.Options = append(f.Options, option{Value: choice, Text: choice})
 	}

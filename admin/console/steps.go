@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // setupStep is an item in the "Getting started" checklist. A new cluster has no
@@ -43,7 +43,7 @@ func setupSteps(st *api.Status, seenMail bool) []setupStep {
 			"The token can be used twice and expires in one hour.",
 		Commands: []api.Action{
 			{Host: st.Member.Name, Command: "mailraft boundary token --max-uses 2"},
-			{Host: "each new host", Command: mail.ShellCommand("mailraft boundary join", cmp.Or(self.Address, "HOST:PORT"))},
+			{Host: "each new host", Command: phrase.ShellCommand("mailraft boundary join", cmp.Or(self.Address, "HOST:PORT"))},
 		},
 	}, {
 		Title: "Configure delivery",
@@ -58,7 +58,7 @@ func setupSteps(st *api.Status, seenMail bool) []setupStep {
 		Done:  seenMail,
 		Text:  "It will appear here shortly, along with the members that stored it.",
 		Commands: []api.Action{
-			{Host: "your computer", Command: mail.ShellCommand("swaks --server", smtpAddress(&self), "--to", "anna@example.test")},
+			{Host: "your computer", Command: phrase.ShellCommand("swaks --server", smtpAddress(&self), "--to", "anna@example.test")},
 		},
 	}}
 

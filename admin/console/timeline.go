@@ -9,7 +9,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // timelineRow is an entry in the "What happened" timeline on a message's page.
@@ -59,7 +59,7 @@ func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (rows []timel
 func rowForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (row timelineRow, ok bool) {
 	who := forRecipient(msg, e.Recipient)
 	attemptRow := func(mark, title string) timelineRow {
-		by := joinTexts(mail.Prefix("by ", e.Member), mail.Prefix("server ", e.Server))
+		by := joinTexts(phrase.Prefix("by ", e.Member), phrase.Prefix("server ", e.Server))
 		return timelineRow{Mark: mark, Title: title + who, Text: by, Reply: e.Text}
 	}
 
@@ -92,7 +92,8 @@ func rowForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (row 
 	case api.TrackFail, api.TrackResubmitFail:
 		return attemptRow(markNo, "Not delivered"), true
 	case api.TrackTakeover:
-		return timelineRow{Mark: markOK, Title: "Taken over by another member" + who, Text: mail.Prefix("now handled by ", e.Member)}, true
+		text := phrase.Prefix("now handled by ", e.Member)
+		return timelineRow{Mark: markOK, Title: "Taken over by another member" + who, Text: text}, true
 	}
 
 	row, ok = otherRows[e.Event]
@@ -145,7 +146,7 @@ func forRecipient(msg *api.Message, address string) string {
 	if msg.RecipientsTotal < 2 {
 		return ""
 	}
-	return mail.Prefix(" for ", address)
+	return phrase.Prefix(" for ", address)
 }
 
 // formatRepeats returns "N times", or "" if n is less than 2.

@@ -6,7 +6,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -140,7 +140,7 @@ func (e *evaluator) evaluateClientCertificate(p tables.Peer) {
 
 	// The current certificate was issued when the client joined or last renewed.
 	expiry := max(p.Joined, p.Renewed).Add(clientCertLifetime)
-	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
+	remove := phrase.ShellCommand("mailraft boundary client remove", p.Name)
 	if e.now > expiry {
 		e.warn(subject+": certificate has expired", advise("Remove it, then re-enroll it if you still need it", remove))
 	} else if expiry.Sub(e.now) < certWarnPeriod {

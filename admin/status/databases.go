@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -264,14 +265,14 @@ func (e *evaluator) evaluateActivation(d *api.Database) {
 
 	const allCopies = ""
 	reportSuspension := func(s *api.Stop, copyName string) {
-		resume := mail.ShellCommand("mailraft database resume-activation", d.Name)
+		resume := phrase.ShellCommand("mailraft database resume-activation", d.Name)
 		if copyName != allCopies {
-			resume = mail.ShellCommand(resume, "--copy", copyName)
+			resume = phrase.ShellCommand(resume, "--copy", copyName)
 		}
-		fault := "automatic activation" + mail.Prefix(" of copy ", copyName) + " is suspended" + mail.Prefix(": ", s.Reason)
+		fault := "automatic activation" + phrase.Prefix(" of copy ", copyName) + " is suspended" + phrase.Prefix(": ", s.Reason)
 		e.add(problem{
 			text:     "database " + d.Name + ": " + fault,
-			headline: d.Name + " would not fail over" + mail.Prefix(" to copy ", copyName) + " on its own because " + fault + ".",
+			headline: d.Name + " would not fail over" + phrase.Prefix(" to copy ", copyName) + " on its own because " + fault + ".",
 			fixes:    []fix{advise("Re-enable automatic failover", resume)},
 		})
 	}

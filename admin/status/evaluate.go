@@ -10,6 +10,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file turns the collected facts into what an administrator needs during
@@ -60,7 +61,7 @@ type fix api.Action
 // advise returns a fix that can be run on any host. args are shell-quoted and
 // appended to command.
 func advise(label, command string, args ...string) fix {
-	return fix{Label: label, Command: mail.ShellCommand(command, args...)}
+	return fix{Label: label, Command: phrase.ShellCommand(command, args...)}
 }
 
 // anyHost is the Host of a fix that can be run anywhere.

@@ -2,8 +2,8 @@ package status
 
 import (
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 	"mailraft/internal/metric"
+	"mailraft/internal/phrase"
 )
 
 // This file formats findings for the console, for the warnings shown before a
@@ -12,7 +12,7 @@ import (
 
 // describeFinding returns a description of f that omits the server's name.
 func describeFinding(f api.Finding) string {
-	return lookupFinding(f.Kind).text + mail.Prefix(": ", f.Detail)
+	return lookupFinding(f.Kind).text + phrase.Prefix(": ", f.Detail)
 }
 
 // describeServerFindings adds a sentence to each server's Problems for each of its

@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -198,7 +199,7 @@ func (e *evaluator) evaluateMemberDelivery() {
 				text := fmt.Sprintf("%s: %s has not accepted mail from this member for %s", m.Name, u.Name, e.formatAge(u.Since))
 				e.add(problem{
 					key:      key,
-					text:     text + mail.Prefix(": ", u.Error),
+					text:     text + phrase.Prefix(": ", u.Error),
 					headline: sentence(text),
 					delivery: e.answerForFailingMembers(u.Queue, u.Since),
 					fixes:    []fix{inspectQueues},
@@ -427,7 +428,7 @@ func (e *evaluator) evaluateSuspensions() {
 	}
 
 	names := strings.Join(queues, " ")
-	resume := mail.ShellCommand("mailraft queue resume", queues...)
+	resume := phrase.ShellCommand("mailraft queue resume", queues...)
 	p := problem{
 		// The text contains no counts or ages, so it also serves as the key.
 		text:  "queues are suspended: " + names,
@@ -448,6 +449,6 @@ func (e *evaluator) evaluateSuspensions() {
 	}
 
 	p.headline = fmt.Sprintf("%s been suspended for %s%s, delaying mail%s.",
-		subject, e.formatAge(oldest.At), mail.Prefix(" by ", oldest.By), mail.Prefix(": ", oldest.Reason))
+		subject, e.formatAge(oldest.At), phrase.Prefix(" by ", oldest.By), phrase.Prefix(": ", oldest.Reason))
 	e.add(p)
 }

@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -82,7 +83,7 @@ func (e *evaluator) describeStuck(s stuckMailboxes) string {
 	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, e.formatAge(s.accepted), s.reply.String())
 
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(s.addresses)), func(address string) bool { return address == s.recipient })
-	return text + mail.Prefix("; mail is also deferred for ", formatMailboxes(others))
+	return text + phrase.Prefix("; mail is also deferred for ", formatMailboxes(others))
 }
 
 // formatMailboxes formats up to maxListedMailboxes addresses, followed by a

@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // As a member's disk fills up, it first defers mail from the SMTP clients that
@@ -75,7 +76,7 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 	headline := fmt.Sprintf("Disk space on %s is low, so mail from %s is being deferred.", m.Name, who)
 	e.add(problem{
 		key:        key,
-		text:       key + mail.Prefix(": ", describeClients(deferred)),
+		text:       key + phrase.Prefix(": ", describeClients(deferred)),
 		headline:   headline,
 		acceptance: answerDegraded(unknownStartTime, headline),
 		fixes:      e.adviseFullDisk(host),

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file reports an active database copy whose server is responding but
@@ -117,7 +117,7 @@ func adviseInspectingStorage(c api.DatabaseCopy) fix {
 	if strings.HasPrefix(c.Addr, maildirScheme) {
 		a.Label = "Check that the members can write to copy " + c.Name
 		a.Host = anyHost
-		a.Command = mail.ShellCommand("ls -l", hostOrMaildir(c))
+		a.Command = phrase.ShellCommand("ls -l", hostOrMaildir(c))
 	}
 	return a
 }

@@ -7,6 +7,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 
 	"github.com/urfave/cli/v2"
 )
@@ -125,7 +126,7 @@ func printToken(w screen, token api.Token, replaced string) {
 	}
 
 	w.printf("The token will not be shown again. Run this command on the other host and paste the token when prompted:\n\n  %s\n",
-		mail.ShellCommand(command, cmp.Or(token.Address, "HOST:PORT")))
+		phrase.ShellCommand(command, cmp.Or(token.Address, "HOST:PORT")))
 	if token.Role == api.TokenMailbox {
 		w.println("\nFor a Dovecot pair, paste it at the \"mailraft dovecot setup\" prompt instead.")
 	}

@@ -12,6 +12,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 
@@ -45,7 +46,7 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	}
 	dial, err := boundary.DialAPI(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("no client certificate in %s; to get one, run: %s", dir, mail.ShellCommand("mailraft boundary enroll", addrs[0]))
+		err = fmt.Errorf("no client certificate in %s; to get one, run: %s", dir, phrase.ShellCommand("mailraft boundary enroll", addrs[0]))
 		return nil, exit{exitNotAllowed, err}
 	}
 	if errors.Is(err, boundary.ErrExpired) {

@@ -5,6 +5,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/boundary"
 	"mailraft/member/datadir"
 
@@ -51,12 +52,12 @@ func initBoundary(base *session) error {
 			s.String("name"), s.id.Boundary, s.id.Name, s.id.ID, s.startCommand())
 		if s.Bool("with-witness") {
 			w.printf("Then create a join token for the other server, and one for the witness:\n\n  %s\n  %s\n",
-				mail.ShellCommand("mailraft boundary token --socket", s.cfg.Socket),
-				mail.ShellCommand("mailraft boundary token --witness --socket", s.cfg.Socket))
+				phrase.ShellCommand("mailraft boundary token --socket", s.cfg.Socket),
+				phrase.ShellCommand("mailraft boundary token --witness --socket", s.cfg.Socket))
 			return
 		}
 		w.printf("Then create a join token for the other members (add --witness for a witness):\n\n  %s\n",
-			mail.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket))
+			phrase.ShellCommand("mailraft boundary token --max-uses 2 --socket", s.cfg.Socket))
 	})
 }
 
@@ -117,7 +118,7 @@ func (s *setup) inviteMembers(st api.Status) error {
 		}
 		*invited.token, result.Changed = t.Token, true
 		instructions += fmt.Sprintf("Run this command on %s and paste the token below when prompted (valid for %s):\n\n  %s\n\n%s\n\n",
-			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), mail.ShellCommand("mailraft boundary join", t.Address), t.Token)
+			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), phrase.ShellCommand("mailraft boundary join", t.Address), t.Token)
 	}
 
 	s.hasChanged = result.Changed

@@ -12,6 +12,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -164,7 +165,7 @@ func (s *setup) checkJoined(st api.Status) error {
 func (s *setup) otherClusterError() error {
 	return fmt.Errorf("cannot join the cluster at %s: this host is already a member of another cluster (%s). Check the address. "+
 		"To leave that cluster, stop the member (systemctl stop %s), move its data and any queued mail aside, and try again:\n\n  %s",
-		s.Peer, s.id.Boundary, config.ServiceName, mail.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
+		s.Peer, s.id.Boundary, config.ServiceName, phrase.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
 }
 
 // tokenFlag accepts only "-", meaning standard input. It exists so that we can

@@ -6,6 +6,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
 
@@ -73,7 +74,8 @@ func reportRecovery(s *session, cfg config.Config, report recovery.Recovery, err
 		s.errs.printf("%s is now the only member of the cluster. Start it:\n\n  %s\n\n"+
 			"Then create a token for each of the other members, which must rejoin with %s:\n\n"+
 			"  %s\n",
-			report.Member, s.startCommand(), directories, mail.ShellCommand("mailraft boundary token --replace NAME --socket", cfg.Socket))
+			report.Member, s.startCommand(), directories,
+			phrase.ShellCommand("mailraft boundary token --replace NAME --socket", cfg.Socket))
 	case s.isDryRun:
 		s.errs.println("dry run: no changes made")
 	case err != nil:

@@ -14,7 +14,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/await"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/mailhost/install"
 	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
@@ -205,7 +205,7 @@ func (s *setup) portConflictError(addr string) error {
 	if name == "postfix" {
 		stopAdvice = postfix.FreePortsCommand
 	} else if isUnit {
-		stopAdvice = mail.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
+		stopAdvice = phrase.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
 	}
 	return fmt.Errorf(`%s is already listening on %s. No changes made. Do one of the following, then run the command again:
 - To receive mail with mailraft instead: %s
@@ -354,7 +354,7 @@ func (s *setup) printNextStep(st api.Status, peer string) {
 	if check := statusCheck(st, api.CheckMinVoters); !check.OK {
 		s.printf(
 			"The cluster is not accepting mail yet: %s. Run this on the next host:\n\n  %s\n",
-			check.Reason, mail.ShellCommand("mailraft boundary join", peer))
+			check.Reason, phrase.ShellCommand("mailraft boundary join", peer))
 	} else if len(st.Databases) == 0 {
 		s.printf("The cluster is ready. Next, add your mailbox server:\n\n  mailraft database add DB1 --copy a=lmtp://MAILBOX-SERVER:24\n")
 	}

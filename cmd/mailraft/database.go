@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // databaseCommand returns the "database" commands, which manage the mailbox
@@ -327,7 +328,7 @@ func showDatabase(s *session) error {
 
 // suspensionText describes when automatic activation was suspended, by whom and why.
 func suspensionText(now mail.Time, stop *api.Stop) string {
-	return "suspended " + formatAge(now, stop.At) + " ago" + mail.Prefix(" by ", stop.By) + mail.Prefix(": ", stop.Reason)
+	return "suspended " + formatAge(now, stop.At) + " ago" + phrase.Prefix(" by ", stop.By) + phrase.Prefix(": ", stop.Reason)
 }
 
 // copyRow returns c's row in the "database show" table. An asterisk marks the

@@ -14,7 +14,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/console"
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // devParams shortens two cluster timeouts so that failures are handled within
@@ -118,7 +118,7 @@ func reportExit(ctx context.Context, w screen, m *loopback.Member) {
 	<-m.Done()
 	if ctx.Err() == nil {
 		w.printf("%s exited; see its log at %s. To restart it, run this in another terminal:\n  %s\n",
-			m.Name, m.LogFile(), mail.ShellCommand("mailraft serve --config", m.Config))
+			m.Name, m.LogFile(), phrase.ShellCommand("mailraft serve --config", m.Config))
 	}
 }
 
@@ -127,7 +127,7 @@ func reportExit(ctx context.Context, w screen, m *loopback.Member) {
 // in $PATH under "go run".
 func writeDevEnv(b *loopback.Boundary) error {
 	text := fmt.Sprintf("%s\nmailraft() { %s \"$@\"; }\nunset MAILRAFT_ADDR\n",
-		mail.ShellCommand("export", "MAILRAFT_SOCKET="+b.Members[0].Socket), mail.ShellCommand("command", b.Exe))
+		phrase.ShellCommand("export", "MAILRAFT_SOCKET="+b.Members[0].Socket), phrase.ShellCommand("command", b.Exe))
 	return os.WriteFile(filepath.Join(b.Dir, "env"), []byte(text), 0o600)
 }
 
@@ -161,6 +161,6 @@ See the mail arrive:  grep -r Subject mail
 
 These commands connect to m1. If you kill it, use --socket to select another member.
 Press Ctrl-C to stop the cluster.
-`, mail.ShellCommand("cd", dir), d.Members[0].SMTP, d.Domain)
+`, phrase.ShellCommand("cd", dir), d.Members[0].SMTP, d.Domain)
 	return err
 }

@@ -8,7 +8,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/replication"
 	"mailraft/mailhost/replication/scheduler"
@@ -202,12 +202,12 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 		missing := slices.DeleteFunc(answer.Messages, func(m replication.MissingMessage) bool { return m.IsAccepted })
 		if len(missing) == 0 {
 			return fmt.Errorf("mailbox %s has no recoverable messages; to keep the active mailbox as it is, run: %s",
-				user, mail.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
+				user, phrase.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
 		}
 		return fmt.Errorf("mailbox %s is missing %d messages on the active server, which would be deleted after 30 days; "+
 			"to list them, run: %s; to accept the loss, run: %s", user, len(missing),
-			mail.ShellCommand("mailraft dovecot quarantine", user),
-			mail.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
+			phrase.ShellCommand("mailraft dovecot quarantine", user),
+			phrase.ShellCommand("mailraft dovecot accept-loss --confirm", user, user))
 	}
 
 	answer, err := service.Accept(c.Context, user)

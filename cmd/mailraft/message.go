@@ -13,6 +13,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 
 	"github.com/urfave/cli/v2"
 )
@@ -193,7 +194,7 @@ func printMessage(w screen, m *api.Message) {
 	line("Sender", senderText(m.Sender))
 	line("Quarantine", truncateText(detail.Quarantine, 100))
 	linef("Size", "%s (%d bytes)", formatSize(m.Size), m.Size)
-	from := orDash(detail.Client) + mail.Prefix(", authenticated as ", detail.User)
+	from := orDash(detail.Client) + phrase.Prefix(", authenticated as ", detail.User)
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
 	line("Previous ID", detail.ForwardedID)
 	line("Finished", m.Finished)

@@ -391,7 +391,7 @@ func stringLiterals(t *testing.T, source []byte) (all []string) {
 			return true
 		}
 		if call, isCall := n.(*ast.CallExpr); isCall && types.ExprString(call.Fun) == "advise" { // a label, and then a shell command
-			command := &ast.CallExpr{Fun: ast.NewIdent("mail.ShellCommand"), Args: call.Args[1:]}
+			command := &ast.CallExpr{Fun: ast.NewIdent("phrase.ShellCommand"), Args: call.Args[1:]}
 			all = append(all, text(call.Args[0]), text(command))
 			return false
 		}
@@ -408,5 +408,5 @@ func stringLiterals(t *testing.T, source []byte) (all []string) {
 
 func isShellCommand(e ast.Expr) bool {
 	call, isCall := e.(*ast.CallExpr)
-	return isCall && types.ExprString(call.Fun) == "mail.ShellCommand"
+	return isCall && types.ExprString(call.Fun) == "phrase.ShellCommand"
 }

@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file prints resubmit requests. It shows their progress, what they
@@ -46,7 +47,7 @@ func watchRequest(s *session, id string) error {
 	request, err := followRequest(s, id)
 	if err != nil && s.ctx.Err() != nil {
 		return fmt.Errorf("interrupted, but request %s is still open; to cancel it: %s",
-			id, mail.ShellCommand("mailraft resubmit cancel", id))
+			id, phrase.ShellCommand("mailraft resubmit cancel", id))
 	}
 
 	// With jsonl, followRequest has already printed the final state.
@@ -218,7 +219,7 @@ func stateText(request *api.Request) string {
 	if request.BackPressure {
 		by = "back pressure"
 	}
-	return string(request.State) + mail.Prefix(" by ", by) + mail.Prefix(": ", request.StateReason)
+	return string(request.State) + phrase.Prefix(" by ", by) + phrase.Prefix(": ", request.StateReason)
 }
 
 func intervalText(f api.RequestFilter) string {
@@ -250,7 +251,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		w.println()
 		t := newTable(w, "skipped\treason")
 		for _, x := range c.LeftOut {
-			t.addRow(formatCount(x.Count), string(x.Reason)+mail.Prefix(": ", skipReasonTexts[x.Reason]))
+			t.addRow(formatCount(x.Count), string(x.Reason)+phrase.Prefix(": ", skipReasonTexts[x.Reason]))
 		}
 		t.Flush()
 	}

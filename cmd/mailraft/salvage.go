@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/recovery"
 
 	"github.com/urfave/cli/v2"
@@ -74,7 +75,7 @@ func salvageMessages(s *session) error {
 		err := s.printSalvage(report)
 		if err == nil && len(report.Messages) > 0 {
 			err = exit{exitNotAllowed, fmt.Errorf("nothing was sent. Review the list, then add %s (the cluster name)",
-				mail.ShellCommand("--confirm", report.Boundary))}
+				phrase.ShellCommand("--confirm", report.Boundary))}
 		}
 		return err
 	}

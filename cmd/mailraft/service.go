@@ -15,7 +15,7 @@ import (
 	"strings"
 	"syscall"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/internal/program"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -122,7 +122,7 @@ func (s *session) startCommand() string {
 	if s.hasService() {
 		return "systemctl enable --now " + config.ServiceName
 	}
-	return mail.ShellCommand("mailraft serve --config", s.configPath())
+	return phrase.ShellCommand("mailraft serve --config", s.configPath())
 }
 
 // isServiceRunning reports whether the systemd service is running or starting.

@@ -11,6 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member"
 
 	"github.com/dustin/go-humanize/english"
@@ -102,7 +103,7 @@ func printStatus(w screen, st api.Status) {
 	}
 	if len(st.Suspensions) > 0 {
 		queues := strings.Join(st.Suspensions, " ")
-		resume := mail.ShellCommand("mailraft queue resume", st.Suspensions...)
+		resume := phrase.ShellCommand("mailraft queue resume", st.Suspensions...)
 		if slices.Contains(st.Suspensions, api.AllQueues) {
 			resume = "mailraft queue resume --all"
 		}
@@ -224,7 +225,7 @@ func printDatabases(w screen, st api.Status) {
 	for _, kept := range st.SafetyNet.Retained {
 		w.printf("        %s: because of an outage, mail delivered since %s is retained until %s (14 extra days at most)\n",
 			kept.Database, formatTime(kept.From), cmp.Or(formatTime(kept.Until), "one hold time after delivery resumes"))
-		w.printf("        to release it early: %s\n", mail.ShellCommand("mailraft safetynet purge --retained", kept.Database))
+		w.printf("        to release it early: %s\n", phrase.ShellCommand("mailraft safetynet purge --retained", kept.Database))
 	}
 	if until := st.SafetyNet.PausedUntil; until != 0 {
 		w.printf("        expiry is paused until %s because the clocks were far ahead at startup\n", formatTime(until))

@@ -11,7 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // trackCommand returns "message track", which finds out what happened to a
@@ -135,7 +135,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}
 	}
-	result += mail.Prefix(", resubmitted: ", string(r.SentAgain))
+	result += phrase.Prefix(", resubmitted: ", string(r.SentAgain))
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}

@@ -10,6 +10,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file validates an administrator's changes to a database's copies, and
@@ -74,7 +75,7 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	if c.Addr != old.Addr && c.Name == e.Active {
 		e.warnf("copy %s of %s is active: mail already delivered to %s will not be resubmitted to %s; "+
 			"if that is a different mail store, run: %s", c.Name, e.Name, old.Addr, c.Addr,
-			mail.ShellCommand("mailraft database activate", e.Name, "--copy", c.Name, "--data-through", "TIME"))
+			phrase.ShellCommand("mailraft database activate", e.Name, "--copy", c.Name, "--data-through", "TIME"))
 	}
 	*old = c
 	return nil
@@ -127,7 +128,7 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, previous mail
 	if c.DataThrough < given {
 		e.warnf("copy %s of %s is only considered in sync as of %s because it may have been seeded from a passive copy; "+
 			"to specify its source, run: %s", c.Name, e.Name, c.DataThrough,
-			mail.ShellCommand("mailraft database report", e.Name, "--copy", c.Name, "--from", "NAME", "--data-through", given.String()))
+			phrase.ShellCommand("mailraft database report", e.Name, "--copy", c.Name, "--from", "NAME", "--data-through", given.String()))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // Mailboxes are replicated outside the state machine, by a replication service.
@@ -82,7 +83,8 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		if entry.Name == e.Active {
 			e.warnf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: %s",
 				entry.Name, e.Name,
-				mail.ShellCommand("mailraft database activate", e.Name, "--copy", entry.Name, "--data-through", entry.DataThrough.String()))
+				phrase.ShellCommand("mailraft database activate", e.Name,
+					"--copy", entry.Name, "--data-through", entry.DataThrough.String()))
 			continue
 		}
 
@@ -181,7 +183,7 @@ func applyReportedTime(t *tables.Tx, e *databaseEdit, target *tables.Copy, sourc
 	if runStart < live {
 		e.warnf("copy %s of %s is declared live, so it is considered in sync as of %s, when it was last healthy; "+
 			"to change this, run: %s",
-			target.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, target.Name, "--replication", "none"))
+			target.Name, e.Name, live, phrase.ShellCommand("mailraft database copy set", e.Name, target.Name, "--replication", "none"))
 	}
 }
 

@@ -38,6 +38,7 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // DomainKind specifies how the cluster handles a domain's mail. The values are
@@ -255,10 +256,10 @@ func CheckAddressDomain(lookup func(key string) (Domain, bool), address string) 
 	switch d, ok := lookup(DomainKey(a.Domain)); {
 	case !ok || a.Domain == DefaultRoute:
 		return fmt.Errorf("domain %s is not in the directory; add it first: %s",
-			DomainKey(a.Domain), mail.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
+			DomainKey(a.Domain), phrase.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
 	case !d.CanListAddresses():
 		return fmt.Errorf("all mail for %s is relayed to %s; to accept only addresses listed in the directory, run: %s",
-			d.Name, d.NextHop, mail.ShellCommand("mailraft directory domain set", d.Name, "--has-list"))
+			d.Name, d.NextHop, phrase.ShellCommand("mailraft directory domain set", d.Name, "--has-list"))
 	}
 	return nil
 }

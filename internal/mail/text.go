@@ -49,22 +49,6 @@ func CleanText(s string, size int) string {
 	return s
 }
 
-// ShellCommand returns a command line that an administrator can safely paste
-// into a shell. start is trusted text, such as "mailraft queue resume", and is
-// included as is. Each word is quoted if necessary to keep it a single
-// argument, so words may come from untrusted sources.
-func ShellCommand(start string, words ...string) string {
-	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789@%+=:,./_-"
-	command := []string{start}
-	for _, word := range words {
-		if word == "" || strings.Trim(word, plain) != "" {
-			word = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
-		command = append(command, word)
-	}
-	return strings.Join(command, " ")
-}
-
 // Truncate shortens s to at most limit runes, ending in an ellipsis if anything
 // was removed. limit must be positive.
 func Truncate(s string, limit int) string {
@@ -75,15 +59,6 @@ func Truncate(s string, limit int) string {
 }
 
 const hexDigits = "0123456789ABCDEF"
-
-// Prefix returns before + text, or "" if text is empty. It's useful for adding
-// an optional clause to a sentence.
-func Prefix(before, text string) string {
-	if text == "" {
-		return ""
-	}
-	return before + text
-}
 
 // isXchar reports whether c can appear unescaped in xtext.
 func isXchar(c byte) bool { return c > ' ' && c < 0x7f && c != '+' && c != '=' }

@@ -1,9 +1,6 @@
 package mail
 
-import (
-	"os/exec"
-	"testing"
-)
+import "testing"
 
 func TestDecodeXtext(t *testing.T) {
 	for _, c := range []struct {
@@ -60,16 +57,6 @@ func TestCleanTextMakesOneShortLine(t *testing.T) {
 	} {
 		if got := CleanText(text, 10); got != want {
 			t.Errorf("%q becomes %q, want %q", text, got, want)
-		}
-	}
-}
-
-func TestShellCommandKeepsEachWordOneArgument(t *testing.T) {
-	for _, word := range []string{"db/DB1", "", "a b", "mx/[$(true)]", "a`true`b", "a';true;'b", `a\"$HOME`, "*", "~", "#a", "a\nb"} {
-		command := ShellCommand("printf '<%s>'", word, "end")
-		out, err := exec.Command("sh", "-c", command).Output()
-		if want := "<" + word + "><end>"; string(out) != want {
-			t.Errorf("%s prints %q, want %q: %v", command, out, want, err)
 		}
 	}
 }

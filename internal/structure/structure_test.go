@@ -22,19 +22,20 @@ var importTable = []struct {
 	why  string
 }{
 	{pkg: "internal/mail", not: []string{"net", "os", "github.com", "golang.org", "go.etcd.io"}, only: []string{"internal/mail"}, why: "all packages use these types, so they depend on nothing"},
-	{pkg: "internal/directory", not: []string{"net/http", "net/smtp", "os", "time", "sync"}, only: []string{"internal/mail"}, why: "deterministic, because it runs while a log entry is applied"},
+	{pkg: "internal/phrase", not: []string{"net", "os"}, only: []string{}, why: "only formats strings, so the state machine can use it"},
+	{pkg: "internal/directory", not: []string{"net/http", "net/smtp", "os", "time", "sync"}, only: []string{"internal/mail", "internal/phrase"}, why: "deterministic, because it runs while a log entry is applied"},
 	{pkg: "internal", only: []string{"internal"}, why: "the vocabulary and small tools that all other folders share"},
 	{pkg: "store", not: []string{"net", "math/rand"}, only: []string{"store", "internal/platform", "internal/mail"}, why: "stores of one member, which can also be read without a running boundary"},
 	{pkg: "store/state", not: []string{raft}, why: "the state does not depend on the log"},
 	{pkg: "store/content", not: []string{raft}, why: "content is replicated outside of the log"},
-	{pkg: "fsm", not: []string{"net", boltdb, bbolt, goSMTP}, only: []string{"fsm", "store", "internal/directory", "internal/mail"}, why: "deterministic, so it uses no network"},
+	{pkg: "fsm", not: []string{"net", boltdb, bbolt, goSMTP}, only: []string{"fsm", "store", "internal/directory", "internal/mail", "internal/phrase"}, why: "deterministic, so it uses no network"},
 	{pkg: "fsm/params", only: []string{"internal/directory", "internal/mail"}, why: "names, limits and defaults, which do not depend on the tables"},
 	{pkg: "fsm/tables", only: []string{"fsm/params", "internal/directory", "store/state", "internal/mail"}, why: "rows and indexes without rules"},
 	{pkg: "fsm/command", only: []string{"fsm/params", "fsm/tables", "internal/directory", "internal/mail"}, why: "formats of log entries without behaviour"},
 	{pkg: "fsm/coverage", only: []string{"fsm/tables", "internal/mail"}, why: "sums of one member, which nothing in the state may depend on"},
 	{pkg: "fsm/queue", only: []string{"fsm/params", "fsm/tables", "fsm/command", "internal/directory", "internal/mail"}, why: "queued messages, which do not depend on resubmit requests"},
 	{pkg: "fsm/safetynet", only: []string{"fsm/params", "fsm/tables", "fsm/command", "fsm/queue", "internal/directory", "internal/mail"}, why: "delivered messages, which do not change databases"},
-	{pkg: "fsm/failover", only: []string{"fsm/params", "fsm/tables", "fsm/command", "fsm/safetynet", "internal/directory", "internal/mail"}, why: "databases and their copies; creates requests"},
+	{pkg: "fsm/failover", only: []string{"fsm/params", "fsm/tables", "fsm/command", "fsm/safetynet", "internal/directory", "internal/mail", "internal/phrase"}, why: "databases and their copies; creates requests"},
 	{pkg: "cluster", but: []string{"cluster/leader", "cluster/enroll", "cluster/repair"}, not: []string{Module + "/cluster/leader"}, only: []string{"cluster", "store", "internal/await", "internal/limit", "internal/files", "internal/platform", "internal/mail"}, why: "consensus does not interpret log entries"},
 	{pkg: "cluster/leader", only: []string{"cluster", "fsm", "resubmit", "internal/await", "internal/mail"}, why: "makes decisions from the replicated state and proposes them"},
 	{pkg: "cluster/repair", only: []string{"cluster", "fsm/command", "fsm/tables", "store/content", "internal/await", "internal/mail"}, why: "reads rows and content, but does not change messages"},
@@ -82,18 +83,18 @@ var importTable = []struct {
 	{pkg: "mailhost/statedir", only: []string{"internal/files"}, why: "does not interpret its files"},
 	{pkg: "mailhost/replication/loss", not: []string{"os", "time"}, only: []string{"internal/mail"}, why: "decides from its input alone"},
 	{pkg: "mailhost/replication/duplicate", not: []string{"os", "time"}, only: []string{"internal/mail"}, why: "decides from its input alone"},
-	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail"}, why: "the only part of admin that commands need"},
+	{pkg: "admin/api", only: []string{"admin/api", "fsm/tables", "internal/directory", "internal/mail", "internal/phrase"}, why: "the only part of admin that commands need"},
 	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
-	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail"}, why: "reports the status without changing it"},
-	{pkg: "admin/console", only: []string{"admin/api", "internal/await", "internal/mail"}, why: "a client of the API, which can run without a member"},
+	{pkg: "admin/status", only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail", "internal/phrase"}, why: "reports the status without changing it"},
+	{pkg: "admin/console", only: []string{"admin/api", "internal/await", "internal/mail", "internal/phrase"}, why: "a client of the API, which can run without a member"},
 	{pkg: "admin", but: []string{"admin/admintest"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP, Module + "/store", Module + "/cluster", Module + "/smtpd", Module + "/deliver", Module + "/resubmit", Module + "/member"}, why: "uses only the interfaces that member provides"},
 	{pkg: "member/alert", only: []string{"deliver", "fsm/tables", "member/queue", "internal/directory", "admin/api", "internal/await", "internal/files", "internal/mail"}, why: "decides when to send alerts, and sends them without the queue"},
-	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster", "fsm", "store", "internal/await", "internal/files", "internal/limit", "internal/mail"}, why: "works on a data directory, also without a running member"},
+	{pkg: "member/datadir", not: []string{"net"}, only: []string{"member/config", "cluster", "fsm", "store", "internal/await", "internal/files", "internal/limit", "internal/mail", "internal/phrase"}, why: "works on a data directory, also without a running member"},
 	{pkg: "member/pressure", only: []string{"member/config", "cluster", "resubmit", "internal/await", "internal/mail"}, why: "measures resources; other packages react"},
 	{pkg: "member/proposal", only: []string{"fsm/command", "fsm/tables", "internal/mail"}, why: "uses the log through an interface"},
-	{pkg: "member/config", only: []string{"smtpd/ingress", "deliver/remote", "deliver/inventory", "internal/files", "internal/platform", "internal/mail"}, why: "reads the configuration and starts nothing"},
-	{pkg: "member/boundary", only: []string{"fsm", "cluster", "admin/api", "member/config", "member/datadir", "member/proposal", "internal/await", "internal/files", "internal/limit", "internal/mail"}, why: "manages identities and certificates, but no mail"},
-	{pkg: "member/recovery", only: []string{"fsm", "cluster/replica", "cluster/repair", "cluster/enroll", "store", "store/backup", "admin/api", "member/boundary", "member/config", "member/datadir", "internal/files", "internal/mail"}, why: "works on a directory; only the backup needs a running member"},
+	{pkg: "member/config", only: []string{"smtpd/ingress", "deliver/remote", "deliver/inventory", "internal/files", "internal/platform", "internal/mail", "internal/phrase"}, why: "reads the configuration and starts nothing"},
+	{pkg: "member/boundary", only: []string{"fsm", "cluster", "admin/api", "member/config", "member/datadir", "member/proposal", "internal/await", "internal/files", "internal/limit", "internal/mail", "internal/phrase"}, why: "manages identities and certificates, but no mail"},
+	{pkg: "member/recovery", only: []string{"fsm", "cluster/replica", "cluster/repair", "cluster/enroll", "store", "store/backup", "admin/api", "member/boundary", "member/config", "member/datadir", "internal/files", "internal/mail", "internal/phrase"}, why: "works on a directory; only the backup needs a running member"},
 	{pkg: "member/tracker", only: []string{"admin/view", "cluster", "member/datadir", "admin/api", "fsm/params", "fsm/tables", "store/tracking", "internal/await", "internal/directory", "internal/mail"}, why: "reads the state, and never changes it"},
 	{pkg: "member/report", only: []string{"admin/api", "admin/view", "cluster", "deliver", "fsm", "resubmit", "smtpd", "store/content", "member/config", "member/peering", "member/queue", "internal"}, why: "describes the parts of a member, and changes nothing"},
 	{pkg: "member/rates", only: []string{"admin/api", "cluster", "deliver", "smtpd", "fsm/command", "fsm/tables", "internal/await", "internal/mail"}, why: "stores numbers that the member counts"},
@@ -165,7 +166,7 @@ func TestImports(t *testing.T) {
 // The state machine must reach the same state on every member and on every
 // replay, so these packages can't use the clock, randomness or the environment.
 var (
-	deterministic = []string{"internal/mail", "internal/directory", "fsm", "store"}
+	deterministic = []string{"internal/mail", "internal/phrase", "internal/directory", "fsm", "store"}
 
 	randomImports = []string{"math/rand", "math/rand/v2", "crypto/rand"}
 	forbidden     = map[string][]string{

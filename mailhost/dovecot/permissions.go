@@ -11,7 +11,7 @@ import (
 	"strings"
 	"syscall"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/internal/system"
 
 	"golang.org/x/sys/unix"
@@ -120,11 +120,11 @@ func CheckPaths(paths ...string) error {
 	switch {
 	case len(audit.untrustedLinks) > 0:
 		return fmt.Errorf("the symlink %s belongs to another account, which could use it to become root; to remove it, run: %s",
-			audit.untrustedLinks[0], mail.ShellCommand("rm", audit.untrustedLinks[0]))
+			audit.untrustedLinks[0], phrase.ShellCommand("rm", audit.untrustedLinks[0]))
 	case len(audit.writable) > 0:
 		return fmt.Errorf("another account can modify %s and use that to become root; make sure that Dovecot's accounts keep "+
 			`read access, and run: %s; do chown root "$f"; chmod go-w "$f"; done`,
-			audit.writable[0], mail.ShellCommand("for f in", audit.writable...))
+			audit.writable[0], phrase.ShellCommand("for f in", audit.writable...))
 	case len(audit.creatable) > 0: // don't suggest chmod, since the directory may be /tmp
 		return fmt.Errorf("another account can create %s and use that to become root; use a directory that only root can write to",
 			audit.creatable[0])

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
 	"mailraft/mailhost/configfile"
@@ -81,7 +81,7 @@ func (h *host) clonedMemberError() error {
 	return fmt.Errorf(`this host has another member's configuration or data, probably from cloning; that member must never run here:
   systemctl disable --now %s
   %s; do mv -T --backup=numbered "$dir" "$dir.cloned"; done
-  dpkg-reconfigure mailraft    # or reinstall the package%s`, strings.Join(units, " "), mail.ShellCommand("for dir in", dirs...), restore)
+  dpkg-reconfigure mailraft    # or reinstall the package%s`, strings.Join(units, " "), phrase.ShellCommand("for dir in", dirs...), restore)
 }
 
 func isMissing(path string) bool {

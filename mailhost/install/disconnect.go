@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/hostconfig"
@@ -231,7 +231,7 @@ func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 	}
 	return fmt.Errorf("some mail for disabled accounts may exist only on this server: %s; enable them until they have been replicated, "+
 		"or abandon that mail with: %s; then rerun this command",
-		api.DescribeExceptions(behind), mail.ShellCommand("mailraft database copy remove", database, passive.Name, "--confirm", database))
+		api.DescribeExceptions(behind), phrase.ShellCommand("mailraft database copy remove", database, passive.Name, "--confirm", database))
 }
 
 // awaitDelivery waits until the members have no queued mail and no open

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/internal/system"
 	"mailraft/mailhost/configfile"
 	"mailraft/mailhost/drift"
@@ -162,7 +162,7 @@ func checkDKIMComplete(differences, chosen []drift.FileDifference, unverified []
 	}
 	return fmt.Errorf(`nothing was copied, because DKIM keys and their settings must be copied together, and %s would be left out; `+
 		`if that is meant to differ, use "mailraft host compare --accept PATH"; otherwise run: %s`,
-		strings.Join(left, ", "), mail.ShellCommand("mailraft host pull-config", all...))
+		strings.Join(left, ", "), phrase.ShellCommand("mailraft host pull-config", all...))
 }
 
 // skipReason explains why a file must not be copied, or returns "" if it may

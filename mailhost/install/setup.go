@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
@@ -112,7 +112,7 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	case isPaired:
 		command := "mailraft host serve"
 		if !isDefaultInstance {
-			command = mail.ShellCommand(command, "--dovecot-config", setup.Config)
+			command = phrase.ShellCommand(command, "--dovecot-config", setup.Config)
 		}
 		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n\n", command)
 	// The server has just left its pair (--doveadm-port 0), so delete its

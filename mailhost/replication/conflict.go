@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"regexp"
 
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
 )
@@ -131,7 +131,7 @@ To keep the active server's mail, and delete the passive server's after 7 days, 
     %s
 If you suspect ransomware, power off the active server instead.
 See "Messages differ between the servers" in docs/operations/restore-mail.md.`,
-		mail.ShellCommand("doveadm fetch -u", j.user, "text", "guid", j.checkpoint.Conflict),
-		mail.ShellCommand("mailraft dovecot recover", j.user),
-		mail.ShellCommand("mailraft dovecot accept-loss --confirm", j.user, j.user))
+		phrase.ShellCommand("doveadm fetch -u", j.user, "text", "guid", j.checkpoint.Conflict),
+		phrase.ShellCommand("mailraft dovecot recover", j.user),
+		phrase.ShellCommand("mailraft dovecot accept-loss --confirm", j.user, j.user))
 }

@@ -14,7 +14,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/internal/files"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file manages the client certificate that lets the CLI administer a
@@ -57,8 +57,8 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 	}
 	if leaf := creds.Current().Cert.Leaf; time.Now().After(leaf.NotAfter) {
 		self, _ := pki.IdentityOf(leaf) // only needed for the error message
-		remove := mail.ShellCommand("mailraft boundary client remove", self.Name)
-		enrollAgain := mail.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT")
+		remove := phrase.ShellCommand("mailraft boundary client remove", self.Name)
+		enrollAgain := phrase.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT")
 		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: %s; "+
 			"mailraft boundary token --role ROLE (the client's previous role); then on this host, run: %s",
 			dir, ErrExpired, remove, enrollAgain)
@@ -71,7 +71,7 @@ func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, erro
 		conn, err := dialer.Dial(ctx, addr, port.API)
 		if errors.Is(err, port.ErrCA) { // its own advice is meant for members
 			return nil, api.Forbiddenf("this client does not know the member's CA; if the CA was rotated, get a new token and run: %s",
-				mail.ShellCommand("mailraft boundary enroll --identity", dir, addr))
+				phrase.ShellCommand("mailraft boundary enroll --identity", dir, addr))
 		}
 		return conn, err
 	}, nil

@@ -17,6 +17,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 
@@ -130,7 +131,7 @@ func checkParameters(overrides map[string]string) error {
 		}
 		if def.SinceFormat > 1 { // needs a newer log entry format than new clusters start with
 			return fmt.Errorf("%s: can only be set once the cluster is running: %s",
-				name, mail.ShellCommand("mailraft config set", name+"="+text))
+				name, phrase.ShellCommand("mailraft config set", name+"="+text))
 		}
 		if err := def.Set(&p, text); err != nil {
 			return err

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"mailraft/cluster/port"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 )
@@ -34,8 +34,8 @@ func CheckNoCluster(ctx context.Context, c config.Config) error {
 			return fmt.Errorf("cannot create a cluster: %s, which is listed in cluster.peers, is a member of running cluster %s. "+
 				"If this host's disk isn't mounted, mount it. If its data is lost, run \"%s\" on %s "+
 				"(without --replace if this host is new), then run this here:\n\n  %s",
-				addr, peer.Boundary, mail.ShellCommand("mailraft boundary token --replace", c.Name), peer.Name,
-				mail.ShellCommand("mailraft boundary join", addr))
+				addr, peer.Boundary, phrase.ShellCommand("mailraft boundary token --replace", c.Name), peer.Name,
+				phrase.ShellCommand("mailraft boundary join", addr))
 		}
 	}
 	return ctx.Err()

@@ -12,6 +12,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // ErrFormerMember indicates that a member was removed from the cluster or replaced.
@@ -83,7 +84,7 @@ func (p *Peers) checkFormer(peer pki.Identity) error {
 	}
 	command := "mailraft boundary token"
 	if former.Cause != tables.CauseRemoved { // replaced or lost, so its name is still in use
-		command = mail.ShellCommand(command+" --replace", former.Name)
+		command = phrase.ShellCommand(command+" --replace", former.Name)
 	}
 	return fmt.Errorf("%s (%s) was %s and %w; rejoin with a token from: %s", former.Name, former.ID, former.Cause, ErrFormerMember, command)
 }

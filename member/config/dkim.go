@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/emersion/go-msgauth/dkim"
 )
@@ -112,7 +113,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 		return nil, err
 	}
 	if info.Mode().Perm()&0o004 != 0 {
-		return nil, fmt.Errorf("file is world-readable; run: %s", mail.ShellCommand("chmod o=", file))
+		return nil, fmt.Errorf("file is world-readable; run: %s", phrase.ShellCommand("chmod o=", file))
 	}
 
 	text, err := os.ReadFile(file)

@@ -9,6 +9,7 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
@@ -245,7 +246,7 @@ func (id *Identity) ExpireHealing(c *config.Config) error {
 // the number of voters in the cluster, because a member can only heal if the
 // others have a quorum without it.
 func (id *Identity) DescribeDamage(voters int) (notices []string) {
-	replace := mail.ShellCommand("mailraft boundary token --replace", id.Name)
+	replace := phrase.ShellCommand("mailraft boundary token --replace", id.Name)
 	if h, _ := id.LastHealing(); h.isRecent(24 * time.Hour) {
 		notices = append(notices, fmt.Sprintf("repaired its corrupt log or state at %s (%s); "+
 			`if "journalctl --dmesg --priority=err" shows disk errors, replace the disk and the member: %s`, h.At, h.Damage, replace))

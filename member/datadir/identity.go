@@ -45,6 +45,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 )
 
@@ -166,7 +167,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 		return nil, fmt.Errorf("%w: %s is missing."+
 			" If this member has run before, either its disk is not mounted or the dir setting is wrong."+
 			" Check with \"%s\". To set up a new member, see \"mailraft boundary --help\"",
-			ErrNoIdentity, path, mail.ShellCommand("findmnt --target", dir))
+			ErrNoIdentity, path, phrase.ShellCommand("findmnt --target", dir))
 	}
 
 	if err := cmp.Or(checkLayout(dir), checkUsable(d)); err != nil {

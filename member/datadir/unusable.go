@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"mailraft/internal/files"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 )
 
@@ -158,9 +158,9 @@ func ExitCode(err error) int {
 // command works even if no other member is reachable.
 func rejoinHelp(c *config.Config) string {
 	oldDir := c.Dir + ".old"
-	list := mail.ShellCommand("mailraft salvage", c.Dir)
-	replace := mail.ShellCommand("mailraft boundary token --replace", c.Name)
-	send := mail.ShellCommand("mailraft salvage", oldDir, "--socket", c.Socket)
+	list := phrase.ShellCommand("mailraft salvage", c.Dir)
+	replace := phrase.ShellCommand("mailraft boundary token --replace", c.Name)
+	send := phrase.ShellCommand("mailraft salvage", oldDir, "--socket", c.Socket)
 	return fmt.Sprintf("To list its undelivered messages, run \"%s\"."+
 		" To replace this member, run \"%s\" on another member."+
 		" Then move %s to %s on this host, run \"mailraft boundary join --config FILE HOST:PORT\" with the token,"+
@@ -180,7 +180,7 @@ func AddHint(c *config.Config, err error) error {
 	}
 	if IsDamage(err) {
 		return fmt.Errorf("%w\nUnless it is repaired at the next startup, this data directory must not be used again. "+
-			"%s To see what is corrupt, run \"%s\"", err, rejoinHelp(c), mail.ShellCommand("mailraft disk check --dir", c.Dir))
+			"%s To see what is corrupt, run \"%s\"", err, rejoinHelp(c), phrase.ShellCommand("mailraft disk check --dir", c.Dir))
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/datadir"
 
 	"github.com/dustin/go-humanize/english"
@@ -223,7 +224,7 @@ func (g *Greeter) enterCondition(next condition) {
 	case waiting:
 		g.Logger.Error("this member is waiting for an administrator", "reason", next.reason,
 			"help", "stop this member, then list its undelivered messages with: "+
-				mail.ShellCommand("mailraft salvage", g.Identity.DataDir()))
+				phrase.ShellCommand("mailraft salvage", g.Identity.DataDir()))
 		err = g.Identity.SetMark(datadir.MarkWaitingForAdmin, next.reason)
 	case rolledBack:
 		g.wasRolledBack = true

@@ -12,6 +12,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster/pki"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/datadir"
 )
 
@@ -78,7 +79,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		switch isRecent := p.isRecent(); {
 		case isMember && p.ourDenial != "":
 			add(id, p.name, "rejected: "+p.ourDenial+"; "+datadir.NewestMailWarning+
-				"; otherwise, replace it and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
+				"; otherwise, replace it and salvage the mail on its disk: "+
+				phrase.ShellCommand("mailraft boundary token --replace", p.name))
 		case isRecent && p.ourDenial != "":
 			add(id, p.name, "rejected: "+p.ourDenial)
 		case isRecent && p.theirDenial != "":

@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 	"mailraft/store/raftlog"
@@ -142,7 +143,7 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
 		return nil, fmt.Errorf("this member has not caught up since its state was corrupted: recover on another member, "+
 			"or create a new cluster and run: %s",
-			mail.ShellCommand("mailraft salvage", filepath.Join(dir.Identity.DataDir(), datadir.DirDamaged)))
+			phrase.ShellCommand("mailraft salvage", filepath.Join(dir.Identity.DataDir(), datadir.DirDamaged)))
 	}
 
 	p := &recoveryPlan{report: Recovery{
@@ -236,7 +237,7 @@ func (r *Recovery) checkConfirmed(req RecoverRequest) error {
 		return fmt.Errorf("dry run: %w", ErrNotConfirmed)
 	case req.Confirm != r.Name:
 		return fmt.Errorf("recovery requires confirmation: %w. Review what may be lost, then add %s (the cluster name)",
-			ErrNotConfirmed, mail.ShellCommand("--confirm", r.Name))
+			ErrNotConfirmed, phrase.ShellCommand("--confirm", r.Name))
 	}
 	return nil
 }

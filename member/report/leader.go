@@ -4,6 +4,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/resubmit/activemanager"
 	"maps"
 	"slices"
@@ -23,7 +24,7 @@ func LeaderView(node *cluster.Node, manager *activemanager.Manager) api.LeaderVi
 	for _, x := range manager.Stuck() { // mailbox databases whose active server is down, with no other copy to fail over to
 		lv.Stuck = append(lv.Stuck, api.StuckDatabase{
 			Database:          x.Database,
-			Reason:            x.Reason + mail.Prefix(": ", x.Text),
+			Reason:            x.Reason + phrase.Prefix(": ", x.Text),
 			Since:             mail.At(x.Since),
 			ActivationPending: x.ActivationPending,
 		})

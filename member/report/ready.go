@@ -9,6 +9,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/member/peering"
 	"mailraft/member/queue"
@@ -47,7 +48,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Name:    api.CheckDisk,
 			OK:      free == api.DiskUnknown || free >= cfg.Disk.MinBytes,
 			Reason:  fmt.Sprintf("only %d bytes are free in %s (space-min is %s)", free, cfg.Dir, cfg.Disk.MinSpace),
-			Command: mail.ShellCommand("df -h", cfg.Dir),
+			Command: phrase.ShellCommand("df -h", cfg.Dir),
 		},
 		{
 			Name:     api.CheckPressure,

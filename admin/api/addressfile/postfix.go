@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"mailraft/internal/directory"
-	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 )
 
 // This file parses Postfix's recipient and alias tables, so a site can migrate
@@ -104,7 +104,7 @@ func (r *reader) readRecipients(content []byte) {
 		}
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
 			r.unsupported("%s accepts all addresses; to configure this, run: %s", key,
-				mail.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
+				phrase.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
 			return
 		}
 		if address, ok := r.parseAddress(key); ok {
