@@ -6,10 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 
 	"mailraft/internal/system"
@@ -17,11 +14,8 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// The self-test (package selftest) checks our setup by delivering mail to a
-// temporary user, using the site's real configuration. Some settings would let
-// that mail escape, for example to shared storage, an SQL table or another
-// address. This file finds those settings and overrides them with userdb
-// fields, the per-user settings that Dovecot gets when it looks up a user.
+// This file reads the settings that package selftest needs to run Dovecot's
+// lmtp and imap programs the way Dovecot itself would.
 
 // SelfTestConfig holds the Dovecot settings needed to run a self-test.
 type SelfTestConfig struct {
@@ -65,210 +59,86 @@ func ReadSelfTestConfig(ctx context.Context, server doveadm.Server) (*SelfTestCo
 	if err != nil {
 		return nil, err
 	}
-	s := &SelfTestConfig{Layout: l, Dir: l.SelfTestDir(), allSettings: all}
-	s.MailUID, s.MailGID = all.getFor("lmtp", "mail_uid"), all.getFor("lmtp", "mail_gid")
-	s.WrapsSendmail = strings.HasPrefix(all.getFor("lmtp", "sendmail_path"), l.Hook())
 
-	var options Options
-	text, err := system.ReadFile(filepath.Join(l.Server().OwnDir(), optionsFile))
-	if err := cmp.Or(err, json.Unmarshal(text, &options)); err != nil {
-		return nil, fmt.Errorf("read saved setup options: %w", err)
+	s := &SelfTestConfig{
+		Layout:        l,
+		Dir:           l.SelfTestDir(),
+		MailUID:       all.getFor("lmtp", "mail_uid"),
+		MailGID:       all.getFor("lmtp", "mail_gid"),
+		WrapsSendmail: strings.HasPrefix(all.getFor("lmtp", "sendmail_path"), l.Hook()),
+		allSettings:   all,
 	}
-	s.IsPair = options.isPair()
-
-	text, err = system.ReadFile(filepath.Join(l.Server().OwnDir(), hook.SettingsFile))
-	if err := cmp.Or(err, json.Unmarshal(text, &s.HookSettings)); err != nil {
-		return nil, fmt.Errorf("read hook settings: %w", err)
-	}
-
-	// Dovecot 2.4 only prints these defaults on request.
-	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", l.Config, "-x",
-		"base_dir", "libexec_dir", "default_internal_user", "default_internal_group", "service")
-	if err != nil {
+	if err := s.readSavedSetup(); err != nil {
 		return nil, err
 	}
-	values := parseSettings(out)
-	expand := func(text string) string {
-		return expandSettings(text, func(name string) string { return values.getFor("" /* protocol */, name) })
+	if err := s.readServices(ctx); err != nil {
+		return nil, err
 	}
-	lmtpSetting := func(name string) string { return expand(values.getFor("", "service lmtp/"+name)) }
-	listGroups := func(service string) []string {
-		setting := "service " + service + "/extra_groups"
-		groups := strings.Fields(strings.ReplaceAll(expand(values.getFor("", setting)), ",", " "))
-		// Dovecot 2.4 prints the list as a section instead.
-		for _, group := range values.find(setting + "/*") {
-			groups = append(groups, expand(group.name))
-		}
-		return groups
-	}
-
-	s.LMTPProgram = filepath.Join(values.getFor("", "libexec_dir"), "lmtp")
-	s.User, s.Group = lmtpSetting("user"), lmtpSetting("group")
-	s.ExtraGroups = listGroups("lmtp")
-	if all.serves("imap") {
-		s.IMAPProgram, s.IMAPGroups = filepath.Join(values.getFor("", "libexec_dir"), "imap"), listGroups("imap")
-	}
-
-	_, err = system.Stat(filepath.Join(values.getFor("", "base_dir"), "master.pid"))
-	s.IsDovecotRunning = err == nil
-	s.LockFile = filepath.Join(values.getFor("", "base_dir"), "mailraft-rehearsal.lock")
 	return s, nil
 }
 
-// settingVariable matches a reference to another setting, such as
-// $default_internal_group. doveconf leaves these unexpanded in service
-// sections.
-var settingVariable = regexp.MustCompile(`\$(SET:)?\w+`)
+// readSavedSetup fills in the fields that come from the files that setup saved.
+func (s *SelfTestConfig) readSavedSetup() error {
+	read := func(name string, v any) error {
+		text, err := system.ReadFile(filepath.Join(s.Server().OwnDir(), name))
+		return cmp.Or(err, json.Unmarshal(text, v))
+	}
 
-func expandSettings(text string, read func(name string) string) string {
-	return settingVariable.ReplaceAllStringFunc(text, func(variable string) string {
-		return read(strings.TrimPrefix(variable[1:], "SET:"))
-	})
+	var options Options
+	if err := read(optionsFile, &options); err != nil {
+		return fmt.Errorf("read saved setup options: %w", err)
+	}
+	s.IsPair = options.isPair()
+
+	if err := read(hook.SettingsFile, &s.HookSettings); err != nil {
+		return fmt.Errorf("read hook settings: %w", err)
+	}
+	return nil
 }
 
-// localPlugins are the plugins that affect how mail is stored and read but only
-// write to the mailbox. The self-test disables all others, such as quota,
-// last_login and fts, because they might write to a database or send a
-// notification.
-var localPlugins = []string{"acl", "lazy_expunge", "mail_compress", "mail_crypt", "sieve", "virtual", "zlib"}
+// readServices fills in the fields that describe Dovecot's processes.
+func (s *SelfTestConfig) readServices(ctx context.Context) error {
+	// We can't use allSettings, because Dovecot 2.4 only prints these defaults
+	// on request.
+	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", s.Config, "-x",
+		"base_dir", "libexec_dir", "default_internal_user", "default_internal_group", "service")
+	if err != nil {
+		return err
+	}
+	services := parseSettings(out)
 
-var (
-	// storageName matches the settings and userdb fields that specify where a
-	// user's files are stored, such as "home", "mail_index_path" and
-	// "namespace/inbox/location".
-	storageName = regexp.MustCompile(`^(namespace/[^/]+/)?(home|mail|location|mail_(home|location|path|attachment_dir|` +
-		`(inbox|index|index_private|cache|control|alt|volatile|ext_attachment)_path))$|^sieve_user_log(_path)?$`)
-	// absolutePath matches each path in a value such as "maildir:/srv/mail:INDEX=/srv/index".
-	absolutePath = regexp.MustCompile(`(^|[:=])(/[^:]*)`)
-	// These match variables that can start a path: %h or %{home}, and
-	// references such as %{userdb:maildir}. Dovecot doesn't expand them in
-	// userdb fields, so Confine has to replace them.
-	homeVariable  = regexp.MustCompile(`(^|[:=])%(h|\{home\})`)
-	fieldVariable = regexp.MustCompile(`%\{userdb:[^}]*\}`)
-	// namedHome matches the start of a path such as "~anna/Maildir", which
-	// Dovecot resolves to that system user's home.
-	namedHome = regexp.MustCompile(`(^|[:=])~[^/:]+`)
-	// scriptName matches the Dovecot 2.3 settings that name Sieve scripts.
-	scriptName = regexp.MustCompile(`^sieve(_(before\d*|after\d*|default|discard))?$`)
-)
-
-// Confine returns userdb fields that sandbox the test user for protocol. It
-// starts from the site's settings and from userFields, which is what "doveadm
-// user" reports for the real user on whom the test user is modeled. userFields
-// must include "home", so that paths relative to "~" end up under root too.
-//
-// Confine moves all storage paths under root, so "maildir:/srv/mail" becomes
-// "maildir:ROOT/srv/mail". It replaces each of the site's Sieve scripts with
-// the one at stubScriptPath, but keeps ours, which is part of the setup being
-// tested. It also returns the new locations of the absolute paths, so that the
-// caller can create their parent directories.
-func (s *SelfTestConfig) Confine(
-	protocol string, userFields map[string]string, root, stubScriptPath string,
-) (fields map[string]string, paths []string) {
-	fields = map[string]string{}
-	values := s.allSettings.flatten(protocol)
-	maps.Copy(values, userFields)
-
-	// Override every setting that points outside root. Leaving a name out of
-	// fields is enough to drop one of the real user's fields, but a site
-	// setting would still apply, so it needs an explicit value. The suffixes 23
-	// and 24 refer to Dovecot 2.3 and 2.4.
-	for name, value := range values {
-		script, isScript24 := strings.CutPrefix(name, "sieve_script/")
-		script, _, _ = strings.Cut(script, "/")
-		isOurs := script == "mailraft" || value == filepath.Join(s.Server().OwnDir(), "mailraft.sieve")
-		isScript23 := scriptName.MatchString(name) && value != ""
-		isDictionary := name == "mail_attribute_dict" || name == "acl_shared_dict"
-		_, isUserField := userFields[name]
-		changesRoot := name == "chroot" || name == "chdir"
-		mayKeep := !changesRoot && !strings.HasPrefix(name, "mail_plugins")
-
-		switch {
-		case storageName.MatchString(name) && value != "":
-			// Normalize references to the home directory to "~" and replace
-			// userdb variables with an arbitrary absolute path. Then move
-			// absolute paths under root.
-			value = homeVariable.ReplaceAllString(value, "${1}~")
-			value = namedHome.ReplaceAllString(value, "${1}~")
-			value = fieldVariable.ReplaceAllString(value, "/field")
-			fields[name] = absolutePath.ReplaceAllString(value, "${1}"+root+"${2}")
-			for _, match := range absolutePath.FindAllStringSubmatch(value, -1) {
-				paths = append(paths, filepath.Join(root, match[2]))
-			}
-		case isScript24 && !isOurs:
-			section := "sieve_script/" + script
-			fields[section+"/driver"], fields[section+"/path"] = "file", stubScriptPath
-			fields[section+"/active_path"], fields[section+"/bin_path"] = "", ""
-		case isScript23 && !isOurs:
-			fields[name] = stubScriptPath
-		case isDictionary && value != "":
-			// Use a file rather than clearing the setting. mail_crypt may keep
-			// the user's keys in the attribute dictionary, and acl would log an
-			// error without its own.
-			fields[name] = "file:" + filepath.Join(root, name)
-		case name == "mail_chroot":
-			fields[name] = ""
-		case name == "master_user" || name == "acl_user":
-			// Drop these. They select whose ACL rights apply, and the real user
-			// has none in the test user's mailbox.
-		case isUserField && mayKeep:
-			// Keep the real user's other fields, except for chroot and chdir,
-			// which lead outside root, and the plugins, which are handled
-			// below.
-			fields[name] = value
-		}
+	programDir := services.getGlobal("libexec_dir")
+	s.LMTPProgram = filepath.Join(programDir, "lmtp")
+	s.User = services.getExpanded("service lmtp/user")
+	s.Group = services.getExpanded("service lmtp/group")
+	s.ExtraGroups = services.extraGroups("lmtp")
+	if s.allSettings.serves("imap") {
+		s.IMAPProgram = filepath.Join(programDir, "imap")
+		s.IMAPGroups = services.extraGroups("imap")
 	}
 
-	// These are redundant, since "doveadm user" reports their effective values
-	// in the mail and home fields.
-	delete(fields, "mail_location")
-	delete(fields, "mail_home")
-	if s.Version == "2.3" {
-		fields["mail"] = cmp.Or(fields["mail"], "maildir:~/Maildir") // Dovecot can't autodetect the format in an empty home
-	} else {
-		// Dovecot 2.4 configures the attribute dictionary as a section, which
-		// the loop above doesn't cover. Replace it with a dictionary of our
-		// own, named "mailraft", in a file under root.
-		fields["mail_attribute/dict"], fields["mail_attribute/dict/mailraft/driver"] = "mailraft", "file"
-		fields["mail_attribute/dict/mailraft/dict_file_path"] = root + "/attributes"
-	}
-
-	// Of the plugins that the real user would get, load only those in localPlugins.
-	isNotLoaded := func(plugin string) bool {
-		if userPlugins, ok := userFields["mail_plugins"]; ok {
-			return !hasWord(userPlugins, plugin)
-		}
-		return !s.allSettings.loads(protocol, plugin)
-	}
-	fields["mail_plugins"] = strings.Join(slices.DeleteFunc(slices.Clone(localPlugins), isNotLoaded), " ")
-	return fields, paths
+	runDir := services.getGlobal("base_dir")
+	_, err = system.Stat(filepath.Join(runDir, "master.pid"))
+	s.IsDovecotRunning = err == nil
+	s.LockFile = filepath.Join(runDir, "mailraft-rehearsal.lock")
+	return nil
 }
 
-// flatten returns the settings that apply to protocol, keyed by their userdb
-// field names, such as "namespace/inbox/prefix".
-func (all settings) flatten(protocol string) map[string]string {
-	values := map[string]string{}
-	for _, s := range all { // protocol sections come last, so they override global values
-		if s.value == "" { // doveconf prints inherited locations as empty in protocol sections
-			continue
-		}
+// getGlobal returns a setting's value, ignoring protocol sections.
+func (all settings) getGlobal(name string) string { return all.getFor("", name) }
 
-		// Build the key from the enclosing sections, leaving out "plugin" and
-		// any protocol filter that applies, such as "protocol lmtp" or
-		// "protocol !imap" for LMTP. Other filters stay in the key, so their
-		// settings don't override anything.
-		var parts []string
-		for _, section := range s.sections {
-			kind, name, _ := strings.Cut(section, " ")
-			excluded, isNegated := strings.CutPrefix(name, "!")
-			excludesOther := isNegated && excluded != protocol
-			coversProtocol := name == protocol || excludesOther
-			appliesHere := kind == "protocol" && coversProtocol
-			if !appliesHere && kind != "plugin" {
-				parts = append(parts, kind, name)
-			}
-		}
-		values[strings.Join(append(parts, s.name), "/")] = s.value
+// getExpanded is like getGlobal, but expands references to other settings.
+func (all settings) getExpanded(name string) string {
+	return expandSettings(all.getGlobal(name), all.getGlobal)
+}
+
+// extraGroups returns the supplementary groups of a service, such as "lmtp".
+func (all settings) extraGroups(service string) []string {
+	// Dovecot 2.3 prints the list as one value, and 2.4 as a section.
+	name := "service " + service + "/extra_groups"
+	groups := strings.Fields(strings.ReplaceAll(all.getExpanded(name), ",", " "))
+	for _, group := range all.find(name + "/*") {
+		groups = append(groups, expandSettings(group.name, all.getGlobal))
 	}
-	return values
+	return groups
 }

@@ -255,3 +255,14 @@ func detectInstallation(ctx context.Context, s doveadm.Server) (version, config 
 	}
 	return version, config, nil
 }
+
+// settingVariable matches a reference to another setting, such as
+// $default_internal_group. doveconf leaves these unexpanded in service
+// sections.
+var settingVariable = regexp.MustCompile(`\$(SET:)?\w+`)
+
+func expandSettings(text string, read func(name string) string) string {
+	return settingVariable.ReplaceAllStringFunc(text, func(variable string) string {
+		return read(strings.TrimPrefix(variable[1:], "SET:"))
+	})
+}
