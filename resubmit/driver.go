@@ -14,11 +14,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// After a failover or restore, a mailbox database is missing recent mail, which
-// a resubmit request redelivers. The state machine works through a request in
-// small batches, one per Advance command in the Raft log. The Driver, on the
-// leader, chooses the size and timing of each batch so that the missing mail
-// arrives quickly without delaying new mail.
+// The state machine works through a resubmit request in small batches, one per
+// Advance command in the Raft log. The Driver chooses the size and timing of
+// each batch so that the missing mail arrives quickly without delaying new
+// mail.
 //
 // A request scans the deliveries recorded in the Safety Net, and creates new
 // messages for those that need to be resubmitted. If the request was created by
@@ -26,15 +25,10 @@ import (
 //
 // A request's next batch must pass three checks:
 //
-//  1. No member is under back pressure from low disk space, low memory or a
-//     long queue. Requests that are still retrying queued mail are exempt.
-//  2. The request hasn't filled its congestion window, which limits how many
-//     resubmitted recipients can be waiting for delivery. The window shrinks
-//     when batches slow down, since new mail is then being delayed too. If it's
-//     full but no recipient has finished for maxStall, a batch may be sent
-//     anyway (see window.go).
+//  1. No member is under back pressure. Requests that are still retrying queued
+//     mail are exempt.
+//  2. The request's congestion window allows it (see Driver.windowAllows).
 //  3. Both the cluster-wide rate limit and the request's own limit allow it.
-//     Each is a token bucket, with one token per message (see rate.go).
 //
 // A batch's size is the number of deliveries (rows) that it examines. We can't
 // know in advance how many messages or recipients it will create, so we
@@ -102,9 +96,8 @@ type Driver struct {
 
 	started      time.Time
 	totalLimiter rateLimiter // shared by all requests
-	// The window has one size, which applies to each request separately.
-	window window
-	pacers map[uint64]*pacer // by request ID; only cleared when no request is open
+	window       window
+	pacers       map[uint64]*pacer // by request ID; only cleared when no request is open
 }
 
 // pacer holds the Driver's pacing state for one request.
@@ -269,11 +262,11 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 // full and none of its recipients are finishing.
 //
 // A stalled request gets one batch every maxStall anyway, since its pending
-// recipients may be waiting for one database while the next ones belong to
-// another. To avoid filling the queue, that stops at 2*maxWindow pending
-// recipients. Each recipient that has settled exempts one deferred recipient
-// from this limit, because if mail is getting through, the deferrals are
-// probably just full mailboxes.
+// recipients may be waiting for a database that has no active copy, while the
+// next ones belong to a database that works. To avoid filling the queue, that
+// stops at 2*maxWindow pending recipients. Each recipient that has settled
+// exempts one deferred recipient from this limit, because if mail is getting
+// through, the deferrals are probably just full mailboxes.
 func (d *Driver) windowAllows(q *Request, now time.Time) bool {
 	hasRoom := d.window.available(q) > 0
 	settled := q.settled()

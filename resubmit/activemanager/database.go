@@ -40,7 +40,7 @@ type Database struct {
 	// RebootDeadline is nonzero while it's better to wait for the active server
 	// to finish rebooting than to fail over, because the other copies are
 	// degraded (for example, behind on replication). Failover is held off until
-	// this time.
+	// this time, after which the field is zero.
 	RebootDeadline mail.Time
 
 	// PausedUntil is nonzero while deliveries and logins are paused because the
@@ -86,9 +86,9 @@ type Copy struct {
 	Unwritable bool // reachable, but failed to store a test message
 }
 
-// Boundary gives a Manager access to the cluster, which the code calls the
-// boundary, for one Raft term. Declare and Activate fail once the term is over,
-// so a deposed leader can't change anything.
+// Boundary gives a Manager access to the cluster for one Raft term. Declare and
+// Activate fail once the term is over, so a deposed leader can't change
+// anything.
 type Boundary interface {
 	State() State
 	// Declare records verdicts in the replicated state.

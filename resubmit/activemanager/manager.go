@@ -30,12 +30,7 @@ const (
 // that needs it (see chooseActivation).
 //
 // A copy's health therefore comes in two forms. [Copy] holds the last declared
-// verdict, and evaluateCopy returns a tally of the current votes. Depending on
-// what a majority reports, the tally says that the copy is:
-//
-//   - dead, if it has been failing continuously for the failover-after setting
-//   - healthy, if it's working now
-//   - steady, if it has been working for failover-after
+// verdict, and evaluateCopy returns a tally of the current votes.
 //
 // Only a steady copy is normally activated. However, if the active copy's
 // entire host is dead and a healthy copy was in sync until then, the former
@@ -43,8 +38,7 @@ const (
 //
 // A copy that is reachable but can't store a test message is unwritable. That's
 // one way of failing, so it too ends up dead, but it can only be replaced by a
-// copy that has stored a test message. updateStorageCheck decides when to start
-// these tests.
+// copy that has stored a test message.
 //
 // All state is discarded at the end of a Raft term, so the timers restart under
 // a new leader. A Manager is safe for concurrent use.
@@ -54,9 +48,8 @@ type Manager struct {
 	mu        sync.Mutex
 	termStart time.Time // start of the term, from which votes are timed; zero if this member isn't the leader
 	votes     map[copyKey]map[mail.MemberID]vote
-	// pressures holds each member's latest report of how close it is to its
-	// disk, memory and queue limits. Old reports are ignored rather than
-	// removed.
+	// pressures holds each member's latest report. Old reports are ignored
+	// rather than removed.
 	pressures         map[mail.MemberID]receivedPressure
 	stuck             map[string]Stuck         // by database name
 	declaredHealthyAt map[copyKey]time.Time    // when each copy was last declared healthy
@@ -171,9 +164,8 @@ func (m *Manager) newVerdicts(s *State) (list []Verdict) {
 			// be steady before it's declared healthy again.
 			case tally.healthy && !c.HasVerdict, tally.steady && !c.Healthy:
 			case tally.healthy && c.HasBooted:
-				// The copy's server is back from an announced reboot (HasBooted,
-				// which this verdict clears). That isn't flapping, so don't wait
-				// for it to be steady.
+				// An announced reboot isn't flapping, so don't wait for the copy
+				// to be steady. This verdict clears HasBooted.
 			case tally.healthy && c.Healthy && now.Sub(m.declaredHealthyAt[k]) >= refreshInterval:
 			default:
 				continue
@@ -233,11 +225,9 @@ func (m *Manager) replaceDeadCopy(ctx context.Context, b Boundary, s *State, d *
 // There are three reasons to fail over:
 //
 //   - The active server was reverted to an old disk snapshot.
-//     planRevertFailover picks the new copy in that case.
 //   - The active copy is dead.
-//   - The active copy is up, but can't serve any users. In that case
-//     d.ServingCopy names a passive copy that can serve them, which is the only
-//     candidate.
+//   - The active copy is up, but can't serve any users (see
+//     Database.ServingCopy).
 func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -268,10 +258,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 			obstacles = append(obstacles, c.Name+": automatic activation is suspended")
 		case !tally.steady || !c.Healthy:
 			obstacles = append(obstacles, c.Name+": "+tally.obstacle())
-		// The copy is down, or may be missing mail that's too old to resubmit.
-		// Fault is a full sentence that names its server.
 		case c.IsUnusable:
-			obstacles = append(obstacles, c.Fault)
+			obstacles = append(obstacles, c.Fault) // already names its server
 		// The active copy only counts as dead because its host is, and some
 		// copy can take over early. That must be one whose replication was
 		// working until the host died.
@@ -285,7 +273,7 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	}
 
 	// Give a newly activated copy time to start up, unless a majority can no
-	// longer ping its host (d.IsHostDead).
+	// longer ping its host.
 	earliestFailover := d.ActivatedAt.Add(s.FailoverAfter)
 	switch {
 	case d.Suspended:
@@ -294,10 +282,6 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		return nil, Stuck{Reason: "the database has no other copy"}
 	case best == nil:
 		return nil, Stuck{Reason: "no other copy can be activated", Text: strings.Join(obstacles, "; ")}
-	// The active server is rebooting, and when it shut down, the state machine
-	// chose to wait for it because the alternative was impaired, for example by
-	// replication lag. Otherwise, or once the deadline has passed,
-	// RebootDeadline is zero.
 	case d.RebootDeadline != 0:
 		return nil, Stuck{
 			Reason:            "the active server is rebooting and the other copy is impaired",
@@ -319,8 +303,6 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 	case activeTally.unwritable:
 		fault = "is up but cannot store mail: " + activeTally.failureText
 	}
-	// The state machine only accepts this if From and Activation still match
-	// the database.
 	return &Activation{
 		Database:   d.Name,
 		From:       d.Active,

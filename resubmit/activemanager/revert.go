@@ -11,16 +11,14 @@ import (
 // passive copy or, once they've waited long enough for that, resumes service on
 // the same one. It's nil if neither is needed or possible. m.mu must be held.
 //
-// A normal failover requires the passive copy to be steady, meaning that a
-// majority of members have seen it work for the failover-after setting. That
-// would take too long here: the member on the reverted host has only just
-// started probing, and users would see outdated mailboxes while we waited for
-// its vote. So it's also enough if one member finds the copy steady and none
-// reports a failure. We still wait for that one vote, because the passive
-// server may have been reverted at the same time and needs a chance to say so.
+// Waiting for a majority to find the passive copy steady would take too long
+// here: the member on the reverted host has only just started probing, and
+// users would see outdated mailboxes while we waited for its vote. So it's also
+// enough if one member finds the copy steady and none reports a failure. We
+// still wait for that one vote, because the passive server may have been
+// reverted at the same time and needs a chance to say so.
 func (m *Manager) planRevertFailover(s *State, d *Database, now time.Time) *Activation {
 	for _, c := range d.Copies {
-		// CanReplaceReverted is only set if the active server was reverted.
 		if !c.CanReplaceReverted || d.Suspended || c.Suspended || c.IsHostSilent {
 			continue
 		}

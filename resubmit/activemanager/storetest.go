@@ -12,9 +12,9 @@ import (
 // A mailbox server can pass every probe and still be unable to store mail, for
 // example because its disk is full. When the leader suspects this of a
 // database's active copy (see suspicion.go), each member sends test messages to
-// that copy and includes the result in its findings, the health report it sends
-// to the leader. While the active copy is rejecting test messages, the other
-// copies are tested too, since failing over only helps if one of them works.
+// that copy and includes the result in its findings. While the active copy is
+// rejecting test messages, the other copies are tested too, since failing over
+// only helps if one of them works.
 //
 // Once the leader declares a copy dead for this reason, the copy's
 // Target.NeedsTest is set. We then keep testing it, even after it has been
@@ -53,9 +53,7 @@ func (t Target) testKey() testKey {
 }
 
 // setSuspects records the databases whose active copy the leader wants tested.
-// If the list has changed, it wakes Run to report to the leader early. The
-// leader drops a database from the list once a member reports a stored or
-// inconclusive test, but not after a rejected one.
+// If the list has changed, it wakes Run to report to the leader early.
 func (w *Watch) setSuspects(databases []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -155,10 +153,10 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) {
 	test.lastSent = sent
 }
 
-// addTestResult updates f with the result of t's test message, if any. It's
-// only called for copies that pass their probe. If the database's active copy
-// is rejecting test messages, activeTest is that copy's test; otherwise it's
-// nil. w.mu must be held.
+// addTestResult updates f with the result of t's test message, if any, which
+// may make f unhealthy. It's only called for copies that pass their probe. If
+// the database's active copy is rejecting test messages, activeTest is that
+// copy's test; otherwise it's nil. w.mu must be held.
 func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 	test := w.tests[t.testKey()]
 	if test == nil {
@@ -176,8 +174,6 @@ func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 	hasFailed := t.Active && test.result == TestRejected
 	hasNotRecovered := t.NeedsTest && test.result != TestStored
 	if hasFailed || hasNotRecovered {
-		// Unwritable means reachable but not storing mail, and For is how long
-		// that has lasted.
 		f.Healthy = false
 		f.Unwritable = true
 		f.For = mail.DurationOf(time.Since(test.since))

@@ -10,12 +10,10 @@ import (
 )
 
 // This file lets the leader notice that a database's active copy may have
-// stopped storing mail. Each member's vote on the copy's health includes
-// "signs" (mail.StorageSign): the last delivery that the copy stored, and any
-// that it has rejected since. Rejections alone prove nothing, because a single
-// broken mailbox or an untrusted sender can cause them. They only prompt the
-// leader to request test messages, which settle the question (see
-// storetest.go).
+// stopped storing mail, using the signs (mail.StorageSign) in each member's
+// vote. Rejections alone prove nothing, because a single broken mailbox or an
+// untrusted sender can cause them. They only prompt the leader to request test
+// messages, which settle the question (see storetest.go).
 //
 // A rejection that's more recent than the last stored delivery has two separate
 // effects:

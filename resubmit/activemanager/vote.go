@@ -10,17 +10,8 @@ import (
 	"mailraft/resubmit"
 )
 
-// Members probe each database copy and report their findings to the leader.
-// This file counts those findings as votes. A copy is only dead once a majority
-// has seen it fail for the failover-after setting (State.FailoverAfter), so one
-// member's network problem can't cause a failover.
-//
-// The majority is taken among the observers (State.Observers). These are the
-// running Raft voters other than witnesses, which don't probe.
-//
-// If the active copy responds but seems unable to store mail, members send it
-// test messages (see storetest.go). If it rejects them, they report it as both
-// unhealthy and Unwritable, and test the other copies too.
+// This file counts the members' findings as votes. Requiring a majority means
+// that one member's network problem can't cause a failover.
 
 // vote is one member's latest finding about one copy. Its timestamps come from
 // the leader's clock.
@@ -36,8 +27,7 @@ func (v vote) isCurrent(s *State, c *Copy, now time.Time) bool {
 	return v.Addr == c.Addr && now.Sub(v.received) <= voteLifetime(s.FailoverAfter)
 }
 
-// receivedPressure is a member's latest report of its back pressure, that is,
-// how close it is to its disk, memory and queue limits.
+// receivedPressure is a member's latest report of its back pressure.
 type receivedPressure struct {
 	resubmit.Pressure
 	received time.Time
@@ -151,7 +141,7 @@ func (m *Manager) evaluateCopy(s *State, d *Database, c *Copy, now time.Time) vo
 
 // canTakeOverEarly reports whether c may replace an active copy whose host is
 // dead, without waiting for failover-after. Replication to c must have been
-// working until the host died (c.WasInSync). m.mu must be held.
+// working until the host died. m.mu must be held.
 //
 // We can't expect a majority to find c steady at this point. There may be only
 // two observers, and the one on the dead host counts until it has been silent
@@ -160,10 +150,8 @@ func (m *Manager) evaluateCopy(s *State, d *Database, c *Copy, now time.Time) vo
 // earlier in the replicated state, provided that there are current votes and
 // they all agree with it.
 func (m *Manager) canTakeOverEarly(s *State, d *Database, c *Copy, now time.Time) bool {
-	// d.IsHostDead means that a majority can't ping the active copy's host.
-	// That copy is then IsHostSilent too, so it can't be its own replacement.
-	// An unusable copy is down, or may be missing mail that's too old to
-	// resubmit.
+	// If its host is dead, the active copy is IsHostSilent too, so it can't be
+	// its own replacement.
 	isBarred := d.Suspended || c.Suspended || c.IsUnusable || c.IsHostSilent
 	if !d.IsHostDead || !c.WasInSync || isBarred {
 		return false

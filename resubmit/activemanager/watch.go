@@ -15,19 +15,14 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file is each member's side of failure detection. It probes every
-// database copy and reports the findings to the leader, which decides by
-// majority whether to fail over. Each finding includes how long the copy has
-// been in its current state, because a copy is only dead after failing
-// continuously for the failover-after setting.
+// This file is each member's side of failure detection. Each finding includes
+// how long the copy has been in its current state, because a copy is only dead
+// after failing continuously for the failover-after setting.
 //
 // A probe only checks the connection, so it can't detect a server that responds
 // but can't store mail. To cover that case, a finding also carries the outcome
 // of this member's recent deliveries, and the result of any test message (see
-// storetest.go). We test an active copy when the leader asks us to. While it's
-// rejecting the test, we also test the passive copies that could replace it. A
-// copy that was declared dead for not storing mail is tested until it stores a
-// message again.
+// storetest.go).
 
 const (
 	minProbeInterval = time.Second
@@ -293,9 +288,6 @@ func (w *Watch) Findings() []Finding {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	// A passive copy's test result is only reported while its database's active
-	// copy is rejecting test messages. rejected holds those active copies'
-	// tests.
 	rejected := w.rejectedTests()
 	texts := 0
 	findings := []Finding{}
@@ -315,8 +307,6 @@ func (w *Watch) Findings() []Finding {
 		}
 		if p.healthy {
 			f.Signs = t.Signs
-			// If the copy responds but isn't storing mail, this sets
-			// f.Unwritable and overwrites Healthy, For and Text.
 			w.addTestResult(&f, t, rejected[t.Database])
 		}
 
