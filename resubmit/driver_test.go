@@ -91,7 +91,7 @@ func (r *testRequests) Advance(ctx context.Context, id uint64, rows int) (Batch,
 	r.mu.Lock()
 	r.running++
 	if r.running > 1 {
-		panic("two pieces at once")
+		panic("concurrent calls to Advance")
 	}
 	r.batches++
 	r.mu.Unlock()
@@ -157,7 +157,7 @@ func (r *testRequests) checkSuspends(t *testing.T, want ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !slices.Equal(r.suspends, want) {
-		t.Errorf("the calls of Suspend are %q, expected %q", r.suspends, want)
+		t.Errorf("Suspend calls = %q, want %q", r.suspends, want)
 	}
 }
 
@@ -171,7 +171,7 @@ func sleep(d time.Duration) {
 func checkNear(t *testing.T, name string, n, want, burst int) {
 	t.Helper()
 	if n < want-want/20-burst || n > want+want/20+burst {
-		t.Errorf("%s: %d messages, expected about %d", name, n, want)
+		t.Errorf("%s: got %d messages, want about %d", name, n, want)
 	}
 }
 
@@ -194,7 +194,7 @@ func TestRates(t *testing.T) {
 				endTerm()
 				checkNear(t, "created", q.messages, c.want, max(c.total, 1)/5+maxBatchRows)
 				if q.messages/r.batches < c.minPieceSize {
-					t.Errorf("the pieces are too small: %d for %d messages", r.batches, q.messages)
+					t.Errorf("batches are too small: got %d batches for %d messages", r.batches, q.messages)
 				}
 			})
 		})
@@ -209,7 +209,7 @@ func TestSkippedDeliveriesAreNotRateLimited(t *testing.T) {
 		sleep(3 * time.Second)
 		endTerm()
 		if q.skip != 0 {
-			t.Errorf("%d deliveries are left to skip after three seconds", q.skip)
+			t.Errorf("%d deliveries left to skip after three seconds, want 0", q.skip)
 		}
 	})
 }
@@ -224,7 +224,7 @@ func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 		sleep(time.Minute)
 		endTerm()
 		if n := r.messages(1); n != 5000 {
-			t.Errorf("%d of 5000 messages were created", n)
+			t.Errorf("created %d messages, want 5000", n)
 		}
 	})
 }
@@ -250,7 +250,7 @@ func TestFewMessagesForAServerThatAcceptsNone(t *testing.T) {
 				}
 				endTerm()
 				if n := r.messages(1); n < 20*minWindow || n > 2*maxWindow+maxBatchRows {
-					t.Errorf("%d messages were created in two hours", n)
+					t.Errorf("created %d messages in two hours, want between 20 minimum and 2 maximum windows", n)
 				}
 			})
 		})
@@ -272,12 +272,12 @@ func TestRequestPriority(t *testing.T) {
 		endTerm()
 		for _, id := range ids {
 			if left := r.requests[id].left; left != 0 {
-				t.Errorf("request %d has %d deliveries left", id, left)
+				t.Errorf("request %d has %d deliveries left, want 0", id, left)
 			}
 		}
 		slices.SortFunc(ids, func(a, b uint64) int { return r.requests[a].ended.Compare(r.requests[b].ended) })
 		if !slices.Equal(ids, []uint64{7, 9, 3, 5, 1}) {
-			t.Errorf("the requests ended in the order %v", ids)
+			t.Errorf("requests finished in order %v, want [7 9 3 5 1]", ids)
 		}
 		if notReady.messages != 0 {
 			t.Error("a request that is not ready was advanced")
@@ -298,14 +298,14 @@ func TestRequestWithAFullWindowDoesNotBlockOthers(t *testing.T) {
 		sleep(10 * time.Second)
 		for _, id := range []uint64{1, 3} {
 			if n := r.messages(id); n < minWindow || n > maxWindow {
-				t.Errorf("request %d has %d messages", id, n)
+				t.Errorf("request %d created %d messages, want between minWindow and maxWindow", id, n)
 			}
 		}
 		before := r.messages(1)
 		r.set(func() { r.requests[1].Pending = 0 })
 		sleep(10 * time.Second)
 		if n := r.messages(1) - before; n < minWindow {
-			t.Errorf("%d further messages after the first ones were delivered", n)
+			t.Errorf("created %d more messages after the first were delivered, want at least minWindow", n)
 		}
 	})
 }
@@ -315,7 +315,7 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 		r := newTestRequests()
 		r.rate = 100
 		r.add(1, 100_000)
-		r.add(2, 1000, func(q *testRequest) { q.Suspended = true }) // by an operator
+		r.add(2, 1000, func(q *testRequest) { q.Suspended = true }) // by an administrator
 		r.drive(t)
 		sleep(20*time.Second + 100*time.Millisecond)
 		before := r.messages(1)
@@ -327,10 +327,10 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 		checkNear(t, "under pressure", r.messages(1), before, 10)
 		r.set(func() {
 			if retrying.left != 500 {
-				t.Errorf("%d of 500 queued messages were retried under pressure", 1000-retrying.left)
+				t.Errorf("retried %d queued messages under back pressure, want 500", 1000-retrying.left)
 			}
 			if retrying.messages != 0 || !retrying.SuspendedByPressure {
-				t.Errorf("the request was not suspended after the queued mail: %+v", retrying)
+				t.Errorf("request was not suspended after retrying its queued mail: %+v", retrying)
 			}
 			delete(r.requests, 4)
 		})
@@ -376,13 +376,13 @@ func TestDriverRetriesAfterErrors(t *testing.T) {
 		sleep(time.Minute)
 		r.set(func() {
 			if r.batches < 10 || r.batches > 25 {
-				t.Errorf("%d attempts in a minute", r.batches)
+				t.Errorf("got %d attempts in a minute, want 10 to 25", r.batches)
 			}
 			r.advanceErr = nil
 		})
 		sleep(6 * time.Second)
 		if n := r.messages(1); n != 1000 {
-			t.Errorf("%d of 1000 messages were created after the error", n)
+			t.Errorf("created %d messages after the error cleared, want 1000", n)
 		}
 	})
 }
@@ -395,7 +395,7 @@ func TestRejectedRequestDoesNotBlockOthers(t *testing.T) {
 		r.drive(t)
 		sleep(10 * time.Second)
 		if n := r.messages(3); n != 1000 {
-			t.Errorf("%d of 1000 messages were created", n)
+			t.Errorf("created %d messages, want 1000", n)
 		}
 	})
 }
@@ -409,13 +409,13 @@ func TestDriverIdlesUntilARequestIsAdded(t *testing.T) {
 		opens := r.opens
 		r.mu.Unlock()
 		if opens != 1 {
-			t.Errorf("the driver has looked for requests %d times, want once", opens)
+			t.Errorf("ListOpen called %d times, want 1", opens)
 		}
 		q := r.add(1, 1)
 		time.Sleep(2 * idleInterval)
 		endTerm()
 		if q.left != 0 {
-			t.Error("the new request has not advanced")
+			t.Error("new request was not advanced")
 		}
 	})
 }

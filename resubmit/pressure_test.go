@@ -29,7 +29,7 @@ func TestMeter(t *testing.T) {
 		for i, s := range c.steps {
 			got := c.meter.Update(s.value)
 			if want := (Resource{Value: s.value, Medium: c.meter.Medium, High: c.meter.High, Level: s.level, Headroom: s.left}); got != want {
-				t.Errorf("%s, step %d: got %+v, expected %+v", name, i, got, want)
+				t.Errorf("%s, step %d: got %+v, want %+v", name, i, got, want)
 			}
 		}
 	}
@@ -51,10 +51,10 @@ func TestWorstResourceDeterminesPressure(t *testing.T) {
 	} {
 		p := PressureOf(disk.Update(c.disk), memory.Update(c.memory), queue.Update(c.queue))
 		if p.Level != c.level {
-			t.Errorf("%+v: the level is %s", c, p.Level)
+			t.Errorf("%+v: got level %s", c, p.Level)
 		}
 		if p.Reason() != c.reason {
-			t.Errorf("%+v: the reason is %q", c, p.Reason())
+			t.Errorf("%+v: got reason %q", c, p.Reason())
 		}
 	}
 }
@@ -67,14 +67,14 @@ func TestPressureAsJSON(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := `{"level":"medium","resources":[{"name":"queue","value":12,"medium":10,"high":20,"level":"medium","headroom":8}]}`; string(text) != want {
-		t.Errorf("encoded as %s, expected %s", text, want)
+		t.Errorf("encoded as %s, want %s", text, want)
 	}
 	var decoded Pressure
 	if err := json.Unmarshal(text, &decoded); err != nil {
 		t.Fatal(err)
 	}
 	if !reflect.DeepEqual(decoded, p) {
-		t.Errorf("decoded as %+v, expected %+v", decoded, p)
+		t.Errorf("decoded as %+v, want %+v", decoded, p)
 	}
 	if err := json.Unmarshal([]byte(`{"level":"huge"}`), new(Pressure)); err == nil {
 		t.Error("an unknown level was accepted")

@@ -26,15 +26,15 @@ func TestSlowBatchesShrinkTheWindow(t *testing.T) {
 			return n
 		}
 		if n := inFlight(); n < 10*minWindow {
-			t.Errorf("%d recipients in flight while the boundary is idle", n)
+			t.Errorf("idle cluster: got %d recipients in flight, want at least 10*minWindow", n)
 		}
 		r.set(func() { r.commitTime = 50 * time.Millisecond })
 		if n := inFlight(); n > 2*minWindow || n == 0 {
-			t.Errorf("%d recipients in flight while the boundary is busy", n)
+			t.Errorf("busy cluster: got %d recipients in flight, want 1 to 2*minWindow", n)
 		}
 		r.set(func() { r.commitTime = 5 * time.Millisecond })
 		if n := inFlight(); n < 10*minWindow {
-			t.Errorf("%d recipients in flight when the boundary is idle again", n)
+			t.Errorf("idle again: got %d recipients in flight, want at least 10*minWindow", n)
 		}
 	})
 }
@@ -46,14 +46,14 @@ func TestWindowAdaptsToASlowerDisk(t *testing.T) {
 		now = now.Add(10 * time.Millisecond)
 	}
 	if w.size != maxWindow {
-		t.Errorf("the window is %d on a fast disk", w.size)
+		t.Errorf("window = %d on a fast disk, want maxWindow", w.size)
 	}
 	for range 10_000 {
 		w.adjustForLatency(100*time.Millisecond, now)
 		now = now.Add(100 * time.Millisecond)
 	}
 	if w.size != maxWindow {
-		t.Errorf("the window is %d after a quarter of an hour on a slower disk", w.size)
+		t.Errorf("window = %d long after the disk slowed down, want maxWindow", w.size)
 	}
 }
 

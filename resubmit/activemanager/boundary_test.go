@@ -214,7 +214,7 @@ func (b *testBoundary) checkActivations(want string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if got := strings.Join(b.activated, ", "); got != want {
-		b.t.Errorf("the activations are %q, expected %q", got, want)
+		b.t.Errorf("activations = %q, want %q", got, want)
 	}
 }
 

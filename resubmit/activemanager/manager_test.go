@@ -145,7 +145,7 @@ var deadHostTests = []failoverTest{
 		loseHost(b)
 		loseHost(b)
 		if b.State().Databases[0].copy("a").Healthy {
-			b.t.Error("stale votes have declared the copy on the dead host healthy")
+			b.t.Error("stale votes marked the copy on the dead host as healthy")
 		}
 	}, "1m0s a>b, 1m1s b>c", ""},
 	{"a host dies, and only the last copy was in sync", []Copy{{Name: "b"}, {Name: "c", WasInSync: true}}, func(b *testBoundary) {
@@ -173,7 +173,7 @@ var deadHostTests = []failoverTest{
 		b.restart("b")
 		sleep(2 * ProbeInterval(failoverAfter))
 		if !b.State().Databases[0].copy("b").Healthy {
-			b.t.Error("the copy still counts as dead")
+			b.t.Error("copy is still recorded as dead after its reboot")
 		}
 	}, "", ""},
 	{"a host dies, and the other copy may be empty", []Copy{{Name: "b", WasInSync: true, IsUnusable: true}}, func(b *testBoundary) {
@@ -302,7 +302,7 @@ var operatorTests = []failoverTest{
 		sleep(time.Hour)
 		b.set(func(d *Database) { d.Suspended, d.Activation, d.ActivatedAt = false, 2, b.now() })
 		sleep(time.Hour)
-	}, "1h0m30s a>b", ""}, // after failover-after, in which the copy could have started
+	}, "1h0m30s a>b", ""}, // the copy gets failover-after to start up
 	{"the state refuses the activation", copies("b"), func(b *testBoundary) {
 		attempts := 0
 		b.set(func(*Database) {
@@ -312,7 +312,7 @@ var operatorTests = []failoverTest{
 		sleep(failoverAfter + time.Minute)
 		b.set(func(*Database) {
 			if attempts < 10 || attempts > 13 {
-				b.t.Errorf("%d attempts in a minute", attempts)
+				b.t.Errorf("got %d attempts in a minute, want 10 to 13", attempts)
 			}
 		})
 	}, "", "the activation was rejected 550 5.5.0 not this one"},
@@ -332,7 +332,7 @@ func TestFailover(t *testing.T) {
 				c.events(b)
 				b.checkActivations(c.activated)
 				if got := b.stuck(); got != c.stuck {
-					t.Errorf("the database is stuck because %q, expected %q", got, c.stuck)
+					t.Errorf("stuck reason = %q, want %q", got, c.stuck)
 				}
 			})
 		})
@@ -362,11 +362,11 @@ func TestManagerThatDoesNotLeadKeepsNoVotes(t *testing.T) {
 		endTerm := b.lead(t)
 		endTerm()
 		if len(b.manager.votes) != 0 {
-			t.Error("votes are kept after the term")
+			t.Error("votes were kept after the term ended")
 		}
 		b.manager.RecordReport(2, []Finding{{Database: "DB1", Copy: "a"}}, resubmit.Pressure{})
 		if len(b.manager.votes) != 0 {
-			t.Error("a report after the term is recorded")
+			t.Error("a report was recorded after the term ended")
 		}
 	})
 }
@@ -377,7 +377,7 @@ func TestDeclaredVerdicts(t *testing.T) {
 		b.lead(t)
 		sleep(3*time.Minute + time.Second)
 		if got := strings.Join(b.takeDeclared(), ", "); got != "0s a true , 0s b true , again a, again b, again a, again b, again a, again b" {
-			t.Errorf("declared of healthy copies: %s", got)
+			t.Errorf("unexpected verdicts for healthy copies: %s", got)
 		}
 		b.stop("b")
 		sleep(10 * time.Minute)
@@ -385,11 +385,11 @@ func TestDeclaredVerdicts(t *testing.T) {
 		sleep(failoverAfter)
 		got := slices.DeleteFunc(b.takeDeclared(), func(s string) bool { return s == "again a" })
 		if !slices.Equal(got, []string{"3m35s b false " + probeError}) {
-			t.Errorf("declared of a dead copy: %q", got)
+			t.Errorf("verdicts for a dead copy = %q, want one unhealthy verdict", got)
 		}
 		sleep(6 * time.Second)
 		if got := b.takeDeclared(); len(got) != 1 || !strings.HasSuffix(got[0], "b true ") {
-			t.Errorf("declared of a copy that has returned: %q", got)
+			t.Errorf("verdicts for a recovered copy = %q, want one healthy verdict", got)
 		}
 	})
 }
@@ -403,14 +403,14 @@ func TestStuckDatabaseIsLoggedOnce(t *testing.T) {
 		b.stop("a")
 		sleep(time.Hour)
 		if n := strings.Count(log.String(), "failover is blocked"); n != 1 {
-			t.Errorf("logged %d times: %s", n, log.String())
+			t.Errorf("logged %d times, want 1: %s", n, log.String())
 		}
 		list := b.manager.Stuck()
 		if len(list) != 1 {
-			t.Fatalf("the stuck databases are %+v", list)
+			t.Fatalf("Stuck() = %+v, want one database", list)
 		}
 		if d := time.Since(list[0].Since); d < 59*time.Minute {
-			t.Errorf("the database is stuck since %s", d)
+			t.Errorf("stuck for %s, want at least 59m", d)
 		}
 	})
 }
@@ -426,7 +426,7 @@ func TestRemovedDatabaseIsNotStuck(t *testing.T) {
 		b.mu.Unlock()
 		sleep(time.Minute)
 		if list := b.manager.Stuck(); len(list) != 0 {
-			t.Errorf("the stuck databases are %+v", list)
+			t.Errorf("Stuck() = %+v, want none", list)
 		}
 	})
 }

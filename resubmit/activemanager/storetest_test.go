@@ -144,7 +144,7 @@ func (s *testSite) expect(want string) {
 		}
 	}
 	if got != want {
-		s.t.Fatalf("got %q, expected %q; stuck: %s", got, want, s.stuck())
+		s.t.Fatalf("got %q, want %q; stuck: %s", got, want, s.stuck())
 	}
 }
 
@@ -158,20 +158,20 @@ func TestDeferralSeenByOneMemberCausesFailover(t *testing.T) {
 			s := startSite(t, "b")
 			sleep(time.Hour)
 			if n := s.countSent("a") + s.countSent("b"); n != 0 {
-				t.Fatalf("%d test messages were sent while all was well", n)
+				t.Fatalf("sent %d test messages to healthy copies, want 0", n)
 			}
 			s.setResult(result, "a")
 			s.deferMail(2, "anna")
 			sleep(failoverAfter)
 			s.expect("a, dead:")
 			if !s.manager.Suspicions()["DB1"].TestRejected {
-				t.Errorf("the refused test is not reported before the failover: %v", s.manager.Suspicions())
+				t.Errorf("rejected test was not reported before the failover: %v", s.manager.Suspicions())
 			}
 			sleep(wait - failoverAfter)
 			s.expect("b, dead: a")
 			sleep(time.Hour)
 			if n := s.countSent("b"); n != len(s.voters) {
-				t.Errorf("copy b got %d test messages, expected one from each member", n)
+				t.Errorf("copy b got %d test messages, want one from each member", n)
 			}
 		})
 	}
@@ -190,7 +190,7 @@ func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 		s.change(func() { s.stopped["a"] = true })
 		sleep(2 * time.Minute)
 		if s.State().Databases[0].Copies[0].Unwritable {
-			t.Error("a copy that was stopped is said to answer")
+			t.Error("stopped copy is recorded as unwritable, want unreachable")
 		}
 		s.setResult(TestInconclusive, "a")
 		s.change(func() { s.stopped = map[string]bool{"b": true} })
@@ -202,7 +202,7 @@ func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 		sleep(time.Hour)
 		s.expect("a, dead: b")
 		if n := s.countSent("a") - before; n != len(s.voters) {
-			t.Errorf("the repaired copy got %d test messages, expected one from each member", n)
+			t.Errorf("the repaired copy got %d test messages, want one from each member", n)
 		}
 	})
 }
@@ -216,13 +216,13 @@ func TestNoFailoverUnlessTestMessageIsRejected(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")
 			s.setResult(result, "a")
-			for n := range 6 * 60 { // a stranger causes refusals for three hours
+			for n := range 6 * 60 { // an untrusted sender causes deferrals for three hours
 				s.deferMail(mail.MemberID(1+n%3), fmt.Sprint("user", n))
 				sleep(30 * time.Second)
 			}
 			s.expect("a, dead:")
 			if a, b := s.countSent("a"), s.countSent("b"); a == 0 || a > 60 || b != 0 {
-				t.Errorf("%s: the copies got %d and %d test messages", result, a, b)
+				t.Errorf("%s: copies a and b got %d and %d test messages, want 1 to 60 and 0", result, a, b)
 			}
 		})
 	}
@@ -254,7 +254,7 @@ func TestSharedFailureDoesNotCauseFailover(t *testing.T) {
 			sleep(time.Duration(seconds) * time.Second)
 			s.expect("a, dead: a")
 			if got := s.stuck(); !strings.Contains(got, "b: has not stored the test message either") {
-				t.Errorf("stuck: %q", got)
+				t.Errorf("stuck reason = %q, want it to mention b's failed test message", got)
 			}
 			s.change(func() { clear(s.results) })
 			sleep(2 * time.Minute)
@@ -298,12 +298,12 @@ func TestSuspicionWithoutTestMailbox(t *testing.T) {
 				several = append(several, x.SeveralMailboxes)
 			}
 			if got := fmt.Sprint(several); got != step.want {
-				t.Errorf("after %+v: several mailboxes: %s, expected %s", step.sign, got, step.want)
+				t.Errorf("after %+v: SeveralMailboxes = %s, want %s", step.sign, got, step.want)
 			}
 		}
 		s.expect("a, dead:")
 		if n := s.countSent("a"); n != 0 {
-			t.Errorf("%d test messages were sent", n)
+			t.Errorf("sent %d test messages without a test mailbox, want 0", n)
 		}
 	})
 }

@@ -41,7 +41,7 @@ func TestHighestReportedPressure(t *testing.T) {
 			t.Helper()
 			level, reason := b.manager.Pressure(func(id mail.MemberID) string { return fmt.Sprintf("m%d", id) })
 			if level != wantLevel || reason != wantReason {
-				t.Errorf("%s: got %s because of %q, expected %s because of %q", name, level, reason, wantLevel, wantReason)
+				t.Errorf("%s: got %s (%q), want %s (%q)", name, level, reason, wantLevel, wantReason)
 			}
 		}
 		b.manager.RecordReport(8, nil, resubmit.PressureOf(queue.Update(12)))

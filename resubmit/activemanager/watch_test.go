@@ -138,7 +138,7 @@ func TestWatchReportsChanges(t *testing.T) {
 			n.set(step.change)
 			sleep(step.wait)
 			if got := n.report(); got != step.want {
-				t.Errorf("%s: reported\n%sexpected\n%s", step.name, got, step.want)
+				t.Errorf("%s: got report\n%swant\n%s", step.name, got, step.want)
 			}
 		}
 	})
@@ -154,7 +154,7 @@ func TestOnRecoverIsCalledOnceWithinFiveSeconds(t *testing.T) {
 			sleep(wait)
 			n.set(func() {
 				if got := fmt.Sprint(n.returned); got != "[lmtp://a]" {
-					t.Errorf("%v later, these addresses have returned: %s", wait, got)
+					t.Errorf("after %v, OnRecover was called for %s, want [lmtp://a]", wait, got)
 				}
 			})
 		}
@@ -167,10 +167,10 @@ func TestWatchProbesEachAddressOnce(t *testing.T) {
 			Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"}, Target{Database: "DB2", Copy: "b", Addr: "lmtp://b"})
 		sleep(time.Minute)
 		if got := n.probes("lmtp://a"); got != 13 {
-			t.Errorf("the address of one copy was probed %d times", got)
+			t.Errorf("unshared address was probed %d times, want 13", got)
 		}
 		if got := n.probes("lmtp://b"); got != 13 {
-			t.Errorf("the address of two copies was probed %d times", got)
+			t.Errorf("shared address was probed %d times, want 13", got)
 		}
 	})
 }
@@ -183,13 +183,13 @@ func TestWatchFollowsTheTargets(t *testing.T) {
 		probes := n.probes("lmtp://a")
 		sleep(time.Minute)
 		if got := n.probes("lmtp://a"); got != probes {
-			t.Errorf("the removed copy was probed %d times", got-probes)
+			t.Errorf("removed copy was probed %d times, want 0", got-probes)
 		}
 		if got := n.report(); !strings.HasPrefix(got, "DB1/c healthy") {
-			t.Errorf("the report is %s", got)
+			t.Errorf("unexpected report: %s", got)
 		}
 		if found := w.Findings(); len(found) != 1 || found[0].Copy != "c" {
-			t.Errorf("the findings are %+v", found)
+			t.Errorf("findings = %+v, want only copy c", found)
 		}
 	})
 }
@@ -201,13 +201,13 @@ func TestTimeoutIsBackdatedToProbeStart(t *testing.T) {
 		n.set(func() { n.delay["lmtp://a"] = time.Hour })
 		sleep(failoverAfter + 3*ProbeInterval(failoverAfter))
 		if got := n.report(); !strings.HasPrefix(got, "DB1/a fails 40s context deadline exceeded\nDB1/b healthy 45s") {
-			t.Errorf("the report is %s", got)
+			t.Errorf("unexpected report: %s", got)
 		}
 		if got := n.probes("lmtp://a"); got > 5 {
-			t.Errorf("the hanging copy was probed %d times", got)
+			t.Errorf("hanging copy was probed %d times, want at most 5", got)
 		}
 		if got := n.probes("lmtp://b"); got != 10 {
-			t.Errorf("the other copy was probed %d times", got)
+			t.Errorf("healthy copy was probed %d times, want 10", got)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func TestWatchReportsAtTheInterval(t *testing.T) {
 		before := n.reportCount()
 		sleep(10 * time.Second)
 		if got := n.reportCount() - before; got != 10 {
-			t.Errorf("%d reports in ten seconds", got)
+			t.Errorf("got %d reports in ten seconds, want 10", got)
 		}
 	})
 }
@@ -233,7 +233,7 @@ func TestSendNowSendsAReport(t *testing.T) {
 		w.SendNow()
 		synctest.Wait()
 		if got := n.reportCount() - before; got != 1 {
-			t.Errorf("%d reports were sent", got)
+			t.Errorf("got %d reports, want 1", got)
 		}
 	})
 }
@@ -248,7 +248,7 @@ func TestWatchKeepsCountingWithoutALeader(t *testing.T) {
 		n.set(func() { n.sendErr = nil })
 		sleep(time.Second)
 		if got := n.report(); got != "DB1/a fails 30s gone\n" {
-			t.Errorf("the next leader receives %s", got)
+			t.Errorf("report to the new leader = %s, want 30s of failure", got)
 		}
 	})
 }
@@ -260,7 +260,7 @@ func TestProbeDuringProcessPauseIsIgnored(t *testing.T) {
 		n.set(func() { n.stopTime = time.Minute })
 		sleep(70 * time.Second)
 		if got := n.report(); strings.Contains(got, "fails") {
-			t.Errorf("the copy is reported as failing: %s", got)
+			t.Errorf("copy reported as failing after a pause: %s", got)
 		}
 	})
 }
@@ -271,10 +271,10 @@ func TestIntervalAndTimeout(t *testing.T) {
 		{30 * time.Second, 5 * time.Second, 10 * time.Second}, {24 * time.Hour, 5 * time.Second, 10 * time.Second},
 	} {
 		if got := ProbeInterval(c.failoverAfter); got != c.interval {
-			t.Errorf("failover-after %v: the interval is %v, expected %v", c.failoverAfter, got, c.interval)
+			t.Errorf("failover-after %v: interval = %v, want %v", c.failoverAfter, got, c.interval)
 		}
 		if got := ProbeTimeout(c.failoverAfter); got != c.timeout {
-			t.Errorf("failover-after %v: the timeout is %v, expected %v", c.failoverAfter, got, c.timeout)
+			t.Errorf("failover-after %v: timeout = %v, want %v", c.failoverAfter, got, c.timeout)
 		}
 	}
 }
