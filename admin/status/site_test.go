@@ -104,8 +104,7 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 			health: "critical", reason: "m2: Postfix is bypassing mailraft", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
-			name:   "logins are paced",
-			faults: []siteFault{reportFindings("a", api.FindingLoginsQueued), reportFindings("b", api.FindingLoginsPaced)},
+			name: "logins are paced", faults: []siteFault{reportFindings("b", api.FindingLoginsPaced)},
 			health: "degraded", reason: "m2: HAProxy is letting mail clients back in", remedy: "mx2.test mailraft status",
 			readable: "Yes, but logins are paced", failover: "Yes, to m2",
 		}, {
@@ -208,6 +207,14 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 				t.Errorf("failover: %q, want %q", got, tt.failover)
 			}
 		})
+	}
+}
+
+func TestLoginQueueIsOnlyAWarningWhilePacing(t *testing.T) {
+	b := admintest.NewSite(t)
+	reportFindings("a", api.FindingLoginsQueued, api.FindingLoginsPaced)(b)
+	if st := currentStatus(t, b); st.Health != "degraded" || len(st.Reasons) != 2 {
+		t.Errorf("got health %s with problems %q, want degraded with two problems", st.Health, st.Reasons)
 	}
 }
 
