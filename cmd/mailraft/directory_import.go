@@ -63,7 +63,7 @@ func importAndReport(s *session) error {
 	err := importFile(s)
 	var p *api.Problem
 	if errors.As(err, &p) && p.Status == http.StatusUnprocessableEntity {
-		return err // the member has seen the file, so keep its own account of the failure
+		return exit{code: exitFailed, err: err} // the member has seen the file, so keep its own account of the failure
 	}
 	if code := exitCode(err); code == exitConfig || code == exitUsage || errors.As(err, new(*os.PathError)) {
 		req := api.ImportRequest{Source: cmp.Or(s.String("source"), filepath.Base(s.argument)), Unreadable: true}
