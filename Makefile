@@ -8,7 +8,7 @@ E2E = ./e2e/...
 .PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
-.PHONY: check-release contracts replication24
+.PHONY: check-release contracts replication24 lint-ansible
 
 ##@ Everyday tasks
 
@@ -86,6 +86,10 @@ ACTIONLINT = github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 lint-scripts:
 	.ci/check-scripts
 	go run $(ACTIONLINT) .github/workflows/*.yml
+
+## Lint the Ansible collection and run its unit tests. Requires ansible-lint.
+lint-ansible:
+	.ci/check-ansible
 
 FUZZTIME ?= 30s
 

@@ -43,6 +43,14 @@ copy_documents() {
 	find "$STAGE/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
 }
 
+# copy_collection copies the Ansible collection, without its tests, lint settings and design notes.
+copy_collection() {
+	git -C deploy/ansible ls-files ':!tests' ':!.*' ':!DESIGN.*' | while read -r file; do
+		install -D -m 644 "deploy/ansible/$file" "$STAGE/ansible/$file"
+	done
+	find "$STAGE/ansible" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
+}
+
 if git merge-base --is-ancestor "v${VERSION%%-dev*}" HEAD^ 2>/dev/null; then
 	echo "$VERSION would not sort after an earlier release; increase nextRelease in member/version.go" >&2
 	exit 1
@@ -58,6 +66,7 @@ for ARCH in $ARCHITECTURES; do
 	mkdir "$STAGE"
 	build_programs
 	copy_documents
+	copy_collection
 	cp $here/mailraft.service $here/mailraft-frontend.service $here/mailraft-console.service $here/mailraft-firewall.service $here/mailraft-haproxy.service $here/mailraft-fence.service $here/mailraft-handover.service $here/mailraft-host.service $here/mailraft-import@.* $here/mailraft-restart.service $here/certbot-hook.sh $here/mailraft.toml $here/mailraft.bash $out/mailraft.8.gz $out/copyright docs/monitoring/* "$STAGE"
 	for format in $FORMATS; do
 		case $format in

@@ -87,6 +87,11 @@ contents:
     dst: /usr/share/doc/mailraft
     type: tree
     expand: true
+  - src: ${STAGE}/ansible
+    dst: /usr/share/ansible/collections/ansible_collections/mailraft/deploy
+    type: tree
+    expand: true
+    packager: deb
 
 # Reconfigure when HAProxy is upgraded, because Debian only restarts its own HAProxy service.
 deb:
@@ -104,5 +109,6 @@ scripts:
 overrides:
   deb:
     depends: [passwd, procps]
+    suggests: [ansible-core]
   rpm:
     depends: [shadow-utils, util-linux]

@@ -1,0 +1,16 @@
+---
+- name: Set up a pair of mail servers and a witness
+  hosts: mailraft_servers:mailraft_witness
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  strategy: ansible.builtin.linear # the order of tasks across hosts matters
+  environment: "{{ mailraft_environment }}"
+  vars:
+    ansible_pipelining: true # keeps task arguments out of temporary files
+    ansible_python_interpreter: /usr/bin/python3
+  tasks:
+    - name: Set up the pair
+      ansible.builtin.import_role:
+        name: mailraft.deploy.mailraft
+        tasks_from: pair

@@ -1,0 +1,159 @@
+"""Tests the decisions in plugins/filter/plan.py. Run with: make lint-ansible"""
+
+import pathlib
+import sys
+import unittest
+
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "plugins/filter"))
+
+from plan import is_only_syncing, pair_plan, standalone_plan  # noqa: E402
+
+NAMES = ["mbx1", "mbx2", "witness"]
+TUNNEL = {name: f"10.25.0.{n}" for n, name in enumerate(NAMES, 11)}
+NO_MARIADB = {"is_accessible": False, "databases": [], "bind_address": "", "primaries": [], "replicated": [], "unreplicated": []}
+MARIADB = dict(NO_MARIADB, is_accessible=True, databases=["mail"], bind_address="127.0.0.1")
+
+LIVE = {"signs_of_use": ["/etc/dovecot"], "packages": ["postfix", "dovecot-lmtpd", "dovecot-sieve"], "storage": {"owner": "vmail"},
+        "services": {"postfix": "postfix"}, "has_imaps": True}
+
+
+def members(*down):
+    return [{"name": name, "address": TUNNEL[name], "is_witness": name == "witness", "is_down": name in down} for name in NAMES]
+
+
+def connected(name, *down):
+    return dict(LIVE, stage="connected", cluster="c1", configured_tunnel=TUNNEL[name], members=members(*down))
+
+
+WITNESS = {"stage": "witness", "cluster": "c1", "configured_tunnel": TUNNEL["witness"]}
+CERTIFICATE = {"certificate_names": ["mail.example.org"], "certificate_email": "a@example.org"}
+FINISHED = {"mbx1": connected("mbx1"), "mbx2": connected("mbx2"), "witness": WITNESS}
+LOST_MBX1 = {"mbx1": {}, "mbx2": connected("mbx2", "mbx1"), "witness": WITNESS}
+
+
+def survey(changes):
+    """Returns three fresh hosts, with the given changes."""
+    lists = ["packages", "members", "signs_of_use", "foreign_files", "system_users", "sqlite_files", "bound_settings",
+             "other_paths", "missing_paths", "foreign_packages", "redis_settings", "listeners", "uids", "gids", "requested_names",
+             "certificate_names", "certbot_lineages"]
+    return {name: {
+        **dict.fromkeys(lists, []), "address": f"192.0.2.{n}", "interfaces": [{"name": "eth0", "address": f"192.0.2.{n}/24"}],
+        "machine_id": "id-" + name, "hostname": name, "fqdn": name + ".example.org", "release": "13", "stage": "new", "cluster": "",
+        "todo": {}, "configured_tunnel": "", "services": {}, "storage": {}, "has_chain_files": False, "has_imaps": False,
+        "configured_address": "", "floating_ip": "", "has_firewall": False, "has_nginx_sites": False, "apache_certificates": {},
+        "is_floating_ip_taken": False, "mariadb": NO_MARIADB, "is_redis_replicated": False, **changes.get(name, {}),
+    } for n, name in enumerate(NAMES, 11)}
+
+
+def plan(hosts, **changes):
+    lists = ["databases", "unreplicated_tables", "extra_packages", "extra_paths", "ignored_services", "ignored_databases",
+             "ignored_paths", "confirm"]
+    return pair_plan(survey({"mbx1": LIVE, **hosts}), {
+        **dict.fromkeys(lists, []), "servers": NAMES[:2], "witness": "witness", "tunnel": TUNNEL, "package": "*.deb",
+        "package_files": ["a.deb"], "replicate_redis": False, "floating_ip": "", "certificate_names": [], "certificate_email": "",
+        "confirm_once": "", "replace": "", **changes,
+    })
+
+
+def source(**changes):
+    return {"mbx1": dict(LIVE, **changes)}
+
+
+def pending(*steps, **changes):
+    return {"signs_of_use": ["/etc/dovecot"], "todo": dict.fromkeys(steps, "id-mbx1"), **changes}
+
+
+class PlanTest(unittest.TestCase):
+    def test_direction_and_steps(self):
+        for hosts, settings, want in [
+            ({}, {}, ("mbx1", ["files", "join"])),
+            ({"mbx1": {}, "mbx2": LIVE}, {}, ("mbx2", ["files", "join"])),
+            (source(mariadb=MARIADB), {"databases": ["mail"]}, ("mbx1", ["files", "mariadb", "join"])),
+            (source(mariadb=MARIADB), {"ignored_databases": ["mail"]}, ("mbx1", ["files", "join"])),
+            ({"mbx2": pending("files", "redis", "join")}, {}, ("mbx1", ["files", "join"])),
+            ({"mbx2": pending("join", services={"dovecot": "dovecot-core"})}, {}, ("mbx1", ["join"])),
+            (FINISHED, {}, ("mbx1", [])),
+            (FINISHED, {"replace": "mbx2"}, ("mbx1", [])),
+            (LOST_MBX1, {"replace": "mbx1"}, ("mbx2", ["files", "join"])),
+        ]:
+            with self.subTest(hosts=hosts, settings=settings):
+                got = plan(hosts, **settings)
+                self.assertEqual((got["problems"], got["source"], got["todo"]), ([], *want))
+
+    def test_refusals(self):
+        for want, hosts, settings in [
+            ("Neither server", {"mbx1": {}}, {}),
+            ("Neither server", {"mbx1": {}, "mbx2": pending("join")}, {}),
+            ("Both servers may hold data", {"mbx2": LIVE}, {}),
+            ("Both servers may hold data", dict(FINISHED, mbx2=LIVE), {"replace": "mbx2"}),
+            ("from a different server", {"mbx2": pending("join"), **source(machine_id="other")}, {}),
+            ("put into service", {"mbx2": pending("files", services={"dovecot": "dovecot-core"})}, {}),
+            ("its own machine ID", {"mbx2": {"machine_id": "id-mbx1"}}, {}),
+            ("different clusters", dict(FINISHED, witness=dict(WITNESS, cluster="c2")), {}),
+            ("mbx1 has no member", {"witness": WITNESS}, {}),
+            ("wasn't built by the playbook", dict(FINISHED, mbx1=dict(connected("mbx1"), configured_tunnel="")), {}),
+            ("-e mailraft_replace=mbx1", LOST_MBX1, {}),
+            ("-e mailraft_replace=mbx1", LOST_MBX1, {"replace": "mbx2"}),
+            ("still running", dict(LOST_MBX1, mbx2=connected("mbx2")), {"replace": "mbx1"}),
+            ("still running", dict(FINISHED, witness={}), {"replace": "witness"}),
+            ("hostname and tunnel address", dict(LOST_MBX1, mbx1={"hostname": "mbx3"}), {"replace": "mbx1"}),
+            ("Two hosts are missing", dict(LOST_MBX1, witness={}), {"replace": "mbx1"}),
+            ("can't include last-copy", {}, {"confirm": ["last-copy"]}),
+            ("Set its mailraft_address", {"witness": {"address": "witness.example.org"}}, {}),
+            ("already uses 192.0.2.0/24", {}, {"tunnel": {name: f"192.0.2.{n}" for n, name in enumerate(NAMES, 1)}}),
+            ("spare IPv4 address", {}, {"floating_ip": "192.0.2.12"}),
+            ("hostname of its own", {}, dict(CERTIFICATE, certificate_names=["mbx1.example.org"])),
+            ("also cover imap.example.org.", source(certificate_names=["imap.example.org", "mbx1.example.org"]), CERTIFICATE),
+            ("Another machine answers", source(is_floating_ip_taken=True), {"floating_ip": "192.0.2.1"}),
+            ("your nginx sites", source(has_nginx_sites=True), CERTIFICATE),
+            ("has a firewall", source(has_firewall=True), {}),
+            ("because exim4 accepts", {"mbx2": {"listeners": ["exim4", "sshd"]}}, {}),
+            ("must be 192.0.2.10", dict(LOST_MBX1, mbx2=dict(LOST_MBX1["mbx2"], floating_ip="192.0.2.10")), {"replace": "mbx1"}),
+            ("can't include /var/spool", {}, {"extra_paths": ["/var/spool"]}),
+            ("install /opt/x on mbx2 yourself", {"mbx2": pending("join", missing_paths=["/opt/x"])}, {"extra_paths": ["/opt/x"]}),
+            ("didn't finish on mbx2", {"mbx1": {}, "mbx2": dict(connected("mbx2"), todo={"join": "id-mbx1"})}, {}),
+            ("Add the database mail", source(mariadb=MARIADB), {}),
+            ("without a password", {}, {"databases": ["mail"]}),
+            ("already replicates", source(mariadb=dict(MARIADB, primaries=["192.0.2.99"])), {"databases": ["mail"]}),
+            ("must be [] and []", dict(FINISHED, mbx1=dict(connected("mbx1"), mariadb=MARIADB)), {"databases": ["mail"]}),
+            ("mailraft_replicate_redis must be false", FINISHED, {"replicate_redis": True}),
+            ("apt install dovecot-sieve", source(packages=["postfix", "dovecot-lmtpd"]), {}),
+            ("system accounts", source(system_users=["anna"]), {}),
+            ("runs postgrey", source(services={"postgrey": "postgrey"}), {}),
+            ("Add /var/www/html2", source(other_paths=["/var/www/html2"]), {"extra_paths": ["/var/www/html"]}),
+            ("main archive: postfix", source(foreign_packages=["postfix", "htop"]), {}),
+        ]:
+            with self.subTest(want):
+                self.assertIn(want, "\n".join(plan(hosts, **settings)["problems"]))
+
+    def test_services(self):
+        got = plan(source(packages=LIVE["packages"] + ["apache2", "nginx"], services={"nginx": "nginx"}))
+        self.assertEqual((got["services"], got["unused_services"]), (["nginx"], ["apache2"]))
+        got = plan(dict(FINISHED, mbx1=dict(connected("mbx1"), services={})))
+        self.assertEqual(got["services"], ["postfix"])
+
+    def test_dropped_names(self):
+        names = ["mail.example.org", "old.example.org"]
+        hosts = source(certificate_names=names, apache_certificates={"a": names, "b": names[:1]})
+        got = plan(hosts, confirm=["dropped-names"], **CERTIFICATE)
+        self.assertEqual((got["problems"], got["apache_sites"]), ([], ["b"]))
+        self.assertIn("cover old.example.org keep those", got["notes"][0])
+
+    def test_confirmations(self):
+        got = plan({}, confirm=["public", "sqlite"], confirm_once="send-stale")
+        self.assertEqual(got["confirm_options"], ["--confirm", "public,send-stale"])
+
+    def test_is_only_syncing(self):
+        for reasons, replication, want in [
+            (["seeding"], {"unseeded": True}, True),
+            (["seeding"], {"unseeded": True, "failures": 2}, False),
+            (["seeding", "disk full"], {"unseeded": True}, False),
+            (["disk full"], {}, False),
+        ]:
+            status = {"reasons": reasons, "databases": [{"copies": [{}, {"replication": replication}]}]}
+            self.assertEqual(is_only_syncing(status), want, status)
+
+    def test_standalone_joins_an_existing_member(self):
+        settings = {"package": "*.deb", "package_files": ["a.deb"], "witnesses": ["mbx1"]}
+        self.assertEqual(standalone_plan(survey({}), settings)["seed"], "mbx2")
+        self.assertEqual(standalone_plan(survey({"witness": {"stage": "member", "cluster": "c1"}}), settings)["seed"], "witness")
