@@ -106,7 +106,7 @@ func TestAnsibleEffort(t *testing.T) {
 
 	want := fmt.Sprintf("%d commands and %d file", total.commands, total.files)
 	published := regexp.MustCompile(`\d+ commands and \d+ file\b`)
-	for _, name := range []string{"docs/install/ansible.md"} {
+	for _, name := range []string{"README.md", "docs/install/ansible.md"} {
 		if got := published.FindAllString(read(t, name), -1); !slices.Equal(got, []string{want}) {
 			t.Errorf("%s says %q, but the playbook takes %s", name, got, want)
 		}
