@@ -346,13 +346,16 @@ class Pair:
     def list_services(self):
         """Returns the services that must run on both servers. In a finished pair, either one may have lost some."""
         running = {**self.source["services"], **({} if self.todo else self.target["services"])}
-        return [name for name, package in running.items()
-                if package in self.packages and name not in ["cron", *self.settings["ignored_services"]]]
+        ignored = ["cron", "apache-htcacheclean", *self.settings["ignored_services"]]  # Debian starts the second without enabling it
+        return [name for name, package in running.items() if package in self.packages and name not in ignored]
 
     def list_unused_services(self):
-        """Returns the services that apt would enable on the target, although it doesn't need them."""
-        installed = [name.replace("mariadb-server", "mariadb") for name in self.packages if OPTIONAL_SERVERS.fullmatch(name)]
-        return sorted(set(installed) - set(self.list_services()))
+        """Returns the services that apt would enable on the target, although the source doesn't use them."""
+        installed = [name.replace("mariadb-server", "mariadb") for name in self.packages
+                     if OPTIONAL_SERVERS.fullmatch(name) and name in self.source["packages"]]
+        # An enabled service may just be down at the moment.
+        used = {*self.source["services"], *self.source["enabled_services"]} - set(self.settings["ignored_services"])
+        return sorted(set(installed) - used)
 
     def list_notes(self):
         """Yields the limitations that don't stop the installation."""
@@ -360,7 +363,7 @@ class Pair:
         if self.names and (dropped := self.list_dropped_names(self.source["certificate_names"])):
             yield (f"Apache sites and SNI settings whose certificates cover {', '.join(dropped)} keep those, and the copies won't be "
                    "renewed. Switch them to /etc/letsencrypt/mail on both servers before the old certificates expire or you delete them.")
-        elif self.names and lineages:
+        if self.names and lineages:
             yield f"certbot on {self.source_name} may not renew {lineages}. If 'certbot renew --dry-run' fails, fix or delete them."
         elif lineages:
             yield f"The copy of your certificate on {self.target_name} won't be renewed, and will expire. Set mailraft_certificate_names."
@@ -369,11 +372,11 @@ class Pair:
         is_taken = storage.get("uid") in self.target["uids"] or storage.get("gid") in self.target["gids"]
         if is_taken and self.todo and not self.target["todo"]:
             yield f"The UID or GID of {storage['owner']} is taken on {self.target_name}. That only works if Dovecot refers to them by name."
-        if self.replaces_server or self.replaces_witness:
+        if self.settings["replace"]:
+            if not self.todo and not self.replaces_witness:
+                yield f"{self.settings['replace']} was already in service, so this run didn't replace it. If an earlier one did, read on."
             yield "Remove the lost host's SSH key from the other hosts. Check that all three run the same version of mailraft."
             yield "Repeat any edits to wg0.conf, keepalived.conf or /etc/mailraft, such as compare-paths, on the new host."
-        elif self.settings["replace"] and not self.todo:
-            yield f"{self.settings['replace']} was already in service, so this run didn't replace it."
         address, interface = parse_ipv4(self.settings["floating_ip"]), find_interface(self.source)
         if address and interface and address not in interface[1]:
             yield f"{address} is outside the servers' subnet, so it only works if your provider routes it to the server that has it."

@@ -167,8 +167,14 @@ class Survey:
                 sock.sendto(b"", (address, 9))  # the discard port
         except OSError:
             return False
-        time.sleep(1.5)
-        return "lladdr" in self.run("ip neighbour show to", address)
+
+        # A stale entry keeps its old answer until the kernel has probed the address again.
+        for _ in range(8):
+            time.sleep(1.5)
+            entry = self.run("ip neighbour show to", address)
+            if not re.search("DELAY|PROBE", entry):
+                break
+        return "lladdr" in entry
 
     def list_certificate_names(self, settings):
         """Returns the DNS names in the certificates that settings refer to."""
@@ -218,6 +224,7 @@ class Survey:
 
         return {
             "services": self.list_services(),
+            "enabled_services": re.findall(r"(?m)^(\S+)\.service ", self.run("systemctl list-unit-files --type=service --state=enabled")),
             "listeners": sorted(set(re.findall(r'(?m)^\S+ +\d+ +\d+ +(?!127\.|\[::1]| ).*?\(\("([^"]+)', self.run("ss -Hltnp")))),
             "has_firewall": self.has_firewall(),
             "accounts": [account.pw_name for account in pwd.getpwall()],

@@ -35,7 +35,7 @@ def survey(changes):
     """Returns three fresh hosts, with the given changes."""
     lists = ["packages", "members", "signs_of_use", "foreign_files", "system_users", "sqlite_files", "bound_settings",
              "other_paths", "missing_paths", "foreign_packages", "redis_settings", "listeners", "uids", "gids", "requested_names",
-             "certificate_names", "certbot_lineages"]
+             "certificate_names", "certbot_lineages", "enabled_services"]
     return {name: {
         **dict.fromkeys(lists, []), "address": f"192.0.2.{n}", "interfaces": [{"name": "eth0", "address": f"192.0.2.{n}/24"}],
         "machine_id": "id-" + name, "hostname": name, "fqdn": name + ".example.org", "release": "13", "stage": "new", "cluster": "",
@@ -64,6 +64,11 @@ def pending(*steps, **changes):
 
 
 class PlanTest(unittest.TestCase):
+    def test_only_services_that_the_source_does_not_use_are_disabled(self):
+        hosts = source(packages=[*LIVE["packages"], "apache2", "rspamd"], enabled_services=["rspamd"])
+        self.assertEqual(plan(hosts, extra_packages=["fail2ban"])["unused_services"], ["apache2"])
+        self.assertEqual(plan(hosts, ignored_services=["rspamd"])["unused_services"], ["apache2", "rspamd"])
+
     def test_direction_and_steps(self):
         for hosts, settings, want in [
             ({}, {}, ("mbx1", ["files", "join"])),

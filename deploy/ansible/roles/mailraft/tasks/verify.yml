@@ -19,7 +19,6 @@
   ansible.builtin.shell:
     cmd: |
       for name in {{ mailraft_plan.services | map('quote') | join(' ') }}; do
-        systemctl is-enabled --quiet "$name" || continue # Debian starts apache-htcacheclean once, without enabling it
         systemctl is-active --quiet "$name" || { systemctl status --no-pager "$name" >&2; exit 1; }
       done
   changed_when: false
