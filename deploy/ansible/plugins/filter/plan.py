@@ -307,6 +307,9 @@ class Pair:
             if package not in provided and service not in settings["ignored_services"]:
                 yield (f"{name} runs {service}. If the new server doesn't need it, add it to mailraft_ignored_services. "
                        f"Otherwise, use mailraft_extra_packages and mailraft_extra_paths, or follow {WALKTHROUGH}.")
+        for service in sorted(set(self.list_optional_services()) & set(source["enabled_services"]) - set(source["services"])):
+            if service not in settings["ignored_services"]:
+                yield f"{service} is enabled on {name}, but isn't running. Start it, disable it, or add it to mailraft_ignored_services."
 
         mail_paths = [directory["path"] for directory in source["storage"].get("directories", [])]
         for path in source["other_paths"]:
@@ -349,13 +352,14 @@ class Pair:
         ignored = ["cron", "apache-htcacheclean", *self.settings["ignored_services"]]  # Debian starts the second without enabling it
         return [name for name, package in running.items() if package in self.packages and name not in ignored]
 
+    def list_optional_services(self):
+        """Returns the services that apt will enable on the target because the source has their packages."""
+        return [name.replace("mariadb-server", "mariadb") for name in self.packages
+                if OPTIONAL_SERVERS.fullmatch(name) and name in self.source["packages"]]
+
     def list_unused_services(self):
-        """Returns the services that apt would enable on the target, although the source doesn't use them."""
-        installed = [name.replace("mariadb-server", "mariadb") for name in self.packages
-                     if OPTIONAL_SERVERS.fullmatch(name) and name in self.source["packages"]]
-        # An enabled service may just be down at the moment.
-        used = {*self.source["services"], *self.source["enabled_services"]} - set(self.settings["ignored_services"])
-        return sorted(set(installed) - used)
+        """Returns the optional services that the target doesn't need."""
+        return sorted(set(self.list_optional_services()) - set(self.list_services()))
 
     def list_notes(self):
         """Yields the limitations that don't stop the installation."""

@@ -66,8 +66,10 @@ def pending(*steps, **changes):
 class PlanTest(unittest.TestCase):
     def test_only_services_that_the_source_does_not_use_are_disabled(self):
         hosts = source(packages=[*LIVE["packages"], "apache2", "rspamd"], enabled_services=["rspamd"])
-        self.assertEqual(plan(hosts, extra_packages=["fail2ban"])["unused_services"], ["apache2"])
-        self.assertEqual(plan(hosts, ignored_services=["rspamd"])["unused_services"], ["apache2", "rspamd"])
+        self.assertIn("rspamd is enabled on mbx1, but isn't running", " ".join(plan(hosts)["problems"]))
+
+        result = plan(hosts, ignored_services=["rspamd"], extra_packages=["fail2ban"])
+        self.assertEqual((result["problems"], result["unused_services"]), ([], ["apache2", "rspamd"]))
 
     def test_direction_and_steps(self):
         for hosts, settings, want in [
