@@ -309,7 +309,8 @@ class Pair:
                        f"Otherwise, use mailraft_extra_packages and mailraft_extra_paths, or follow {WALKTHROUGH}.")
         for service in sorted(set(self.list_optional_services()) & set(source["enabled_services"]) - set(source["services"])):
             if service not in settings["ignored_services"]:
-                yield f"{service} is enabled on {name}, but isn't running. Start it, disable it, or add it to mailraft_ignored_services."
+                yield (f"{service} is enabled on {name}, but isn't running. Start it. "
+                       "If the new server doesn't need it, disable it or add it to mailraft_ignored_services.")
 
         mail_paths = [directory["path"] for directory in source["storage"].get("directories", [])]
         for path in source["other_paths"]:
