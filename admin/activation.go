@@ -25,12 +25,11 @@ import (
 // database the active one. The copy may be missing recent mail, so the
 // activation also creates a resubmit request.
 //
-// Naming the copy that's already active can instead be a designation. Suppose
+// Naming the copy that's already active can instead cancel a failback. Suppose
 // that a reboot has moved users from copy a to copy b, and they're due to be
-// moved back. Activating b without req.DataThrough cancels the move back,
-// making b their permanent ("designated") copy. Nothing is resubmitted. With
-// req.DataThrough, naming the active copy means that it has been restored from
-// a backup, so mail is resubmitted as usual.
+// moved back. Activating b without req.DataThrough keeps them on b, and nothing
+// is resubmitted. With req.DataThrough, naming the active copy means that it
+// has been restored from a backup, so mail is resubmitted as usual.
 func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 	if err := c.openCaughtUpView(); err != nil {
 		return api.Activation{}, err
@@ -39,8 +38,8 @@ func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 	if err != nil || req.DryRun {
 		return resp, err
 	}
-	if resp.IsDesignation {
-		item := api.ChangeItem{Kind: ops.Database, Name: resp.Database, Action: ops.Set, To: "designated copy " + resp.Copy}
+	if resp.CancelsFailback {
+		item := api.ChangeItem{Kind: ops.Database, Name: resp.Database, Action: ops.Set, To: "failback copy " + resp.Copy}
 		result, err := c.propose(command.KindActivate, activate, item)
 		resp.Index = result.Index
 		return resp, err
@@ -95,16 +94,16 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	}
 
 	resp = api.Activation{
-		AsOf:           c.asOf,
-		DryRun:         req.DryRun,
-		Database:       d.Name,
-		From:           d.Active,
-		FromActivation: d.Activation,
-		Copy:           req.Copy,
-		Activation:     d.Activation,
-		IsDesignation:  failover.IsDesignation(d, activate),
+		AsOf:            c.asOf,
+		DryRun:          req.DryRun,
+		Database:        d.Name,
+		From:            d.Active,
+		FromActivation:  d.Activation,
+		Copy:            req.Copy,
+		Activation:      d.Activation,
+		CancelsFailback: failover.CancelsFailback(d, activate),
 	}
-	if resp.IsDesignation {
+	if resp.CancelsFailback {
 		return resp, activate, nil
 	}
 
@@ -199,9 +198,8 @@ func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
 }
 
 // commitActivation proposes activate and fills in resp with the log index and
-// the resubmit request that was created. Unlike a designation, it passes no
-// items to propose, since the state machine adds the activation to the audit
-// trail itself.
+// the resubmit request that was created. It passes no items to propose,
+// since the state machine adds the activation to the audit trail itself.
 func (c *call) commitActivation(resp *api.Activation, activate command.Activate) error {
 	result, err := c.propose(command.KindActivate, activate)
 	if err != nil {

@@ -77,14 +77,14 @@ func TestFilters(t *testing.T) {
 		{[]string{"queue", "smtp://out.test:25"}, nil},
 		{[]string{"size", "..2000"}, []mail.ID{ready}},
 		{[]string{"size", "2000..3000"}, []mail.ID{ready, suspended}},
-		{[]string{"older", "1m30s"}, []mail.ID{deferred}},
-		{[]string{"newer", "30s"}, []mail.ID{suspended}},
-		{[]string{"newer", "2026-03-01T12:03:00Z"}, []mail.ID{ready, suspended}},
-		{[]string{"newer", "2026-03-01T12:03:00Z", "older", "2026-03-01T12:04:00Z"}, []mail.ID{ready}},
+		{[]string{"older_than", "1m30s"}, []mail.ID{deferred}},
+		{[]string{"newer_than", "30s"}, []mail.ID{suspended}},
+		{[]string{"newer_than", "2026-03-01T12:03:00Z"}, []mail.ID{ready, suspended}},
+		{[]string{"newer_than", "2026-03-01T12:03:00Z", "older_than", "2026-03-01T12:04:00Z"}, []mail.ID{ready}},
 		{[]string{"start", "1h"}, []mail.ID{delivered}},
 		{[]string{"start", "1m"}, nil},
 		{[]string{"member", "m1"}, []mail.ID{deferred, ready, suspended}},
-		{[]string{"reason_match", "Busy$"}, []mail.ID{deferred}},
+		{[]string{"error_match", "Busy$"}, []mail.ID{deferred}},
 	} {
 		var got []mail.ID
 		list := get[api.List[api.Message]](t, c, "/v1/messages", tt.q...)
@@ -114,20 +114,20 @@ func TestMessagesWithFewerCopiesAreReportedUntilRepaired(t *testing.T) {
 	b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	few := b.Accept(2, "ann@client.test", 1000, "bob@example.test", admintest.OnlyM1)
-	for _, state := range []string{"without-shadow", "few-holders"} {
+	for _, state := range []string{"without-shadow", "under-replicated"} {
 		list := get[api.List[api.Message]](t, c, "/v1/messages", "state", state).Items
-		if len(list) != 1 || list[0].ID != few || !list[0].FewHolders {
+		if len(list) != 1 || list[0].ID != few || !list[0].UnderReplicated {
 			t.Errorf("%s: %+v", state, list)
 		}
 	}
 	st := get[api.Status](t, c, "/v1/status")
-	if st.Queue.NoShadow != 1 || st.Queue.FewHolders != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
+	if st.Queue.NoShadow != 1 || st.Queue.UnderReplicated != 1 || st.Health != "degraded" || len(st.Reasons) != 2 {
 		t.Errorf("status: %s %q %+v", st.Health, st.Reasons, st.Queue)
 	}
 	b.Must(command.KindTick, command.Tick{Complete: []command.Complete{{Member: admintest.M2, Index: b.Index}}})
 	b.Must(command.KindProtect, command.Limit{Rows: 10})
 	st = get[api.Status](t, c, "/v1/status")
-	if n := len(get[api.List[api.Message]](t, c, "/v1/messages", "state", "without-shadow,few-holders").Items); n != 0 || st.Health != "healthy" {
+	if n := len(get[api.List[api.Message]](t, c, "/v1/messages", "state", "without-shadow,under-replicated").Items); n != 0 || st.Health != "healthy" {
 		t.Errorf("repaired: %d, %s %q", n, st.Health, st.Reasons)
 	}
 }
@@ -146,13 +146,13 @@ func TestErrors(t *testing.T) {
 	}{
 		{"/v1/nothing", nil, nil, 404, "unknown endpoint GET /v1/nothing"},
 		{"/v1/messages", query("state", "lost"), nil, 400, "state"},
-		{"/v1/messages", query("older", "soon"), nil, 400, "older"},
+		{"/v1/messages", query("older_than", "soon"), nil, 400, "older-than"},
 		{"/v1/messages", query("database", "DB2"), nil, 404, `database "DB2" not found`},
 		{"/v1/messages", query("queue", "DB2"), nil, 404, `database "DB2" not found`},
 		{"/v1/messages", query("member", "m9"), nil, 404, `member "m9" not found`},
 		{"/v1/messages", query("size", "5MB..1MB"), nil, 400, "size"},
 		{"/v1/messages", query("limit", "0"), nil, 400, "limit"},
-		{"/v1/messages", query("reason_match", "("), nil, 400, "reason-match"},
+		{"/v1/messages", query("error_match", "("), nil, 400, "error-match"},
 		{"/v1/messages", query("start", "yesterday"), nil, 400, "start"},
 		{"/v1/messages", query("id", "x"), nil, 400, "id"},
 		{"/v1/messages", query("id", mail.NewID(1, 1, 0).String()), nil, 404, "not found: it was never accepted"},
@@ -166,9 +166,9 @@ func TestErrors(t *testing.T) {
 		{"/v1/messages/retry", query("sender", "x@y"), all, 400, "combined"},
 		{"/v1/messages/burn", nil, all, 404, "burn"},
 		{"/v1/messages/retry", nil, map[string]any{"al": true}, 400, "al"},
-		{"/v1/track", nil, nil, 400, "is required"},
-		{"/v1/track", query("message_id", "x"), nil, 404, "Message-ID"},
-		{"/v1/track", query("id", "x"), nil, 400, "id"},
+		{"/v1/tracking/events", nil, nil, 400, "is required"},
+		{"/v1/tracking/events", query("message_id", "x"), nil, 404, "Message-ID"},
+		{"/v1/tracking/events", query("id", "x"), nil, 400, "id"},
 		{"/v1/queues/summary", query("by", "mood"), nil, 400, "mood"},
 		{"/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB9"}}, 404, "DB9"},
 		{"/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"x/y"}}, 400, "x/y"},
@@ -192,7 +192,7 @@ func TestErrors(t *testing.T) {
 		{"/v1/databases", nil, api.DatabaseRequest{Op: "copy-set", Name: "DB1", Copies: []api.Copy{{Name: "z"}}}, 404, "z"},
 		{"/v1/databases", nil, api.DatabaseRequest{Op: "copy-add", Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "pop3://x"}}}, 422, "pop3"},
 		{"/v1/tokens", nil, api.TokenRequest{Role: "king"}, 400, "king"},
-		{"/v1/tokens", nil, api.TokenRequest{Uses: 1000}, 400, "1000"},
+		{"/v1/tokens", nil, api.TokenRequest{MaxUses: 1000}, 400, "1000"},
 	} {
 		var err error
 		if tt.body == nil {
@@ -224,7 +224,7 @@ func TestShowAndTrack(t *testing.T) {
 		t.Errorf("got %+v %+v", m.Message, m.Detail)
 	}
 	var seen []string
-	for _, e := range get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items {
+	for _, e := range get[api.List[api.Event]](t, c, "/v1/tracking/events", "message_id", "<1@client.test>").Items {
 		seen = append(seen, string(e.Event))
 	}
 	if want := []string{"RECEIVE", "HAREDIRECT", "HARECEIVE", "DELIVER", "DELIVER"}; !slices.Equal(seen, want) {
@@ -262,10 +262,10 @@ func checkQuarantined(t *testing.T, b *admintest.Boundary, c *api.Client) {
 		Quarantine: "looks odd", Filtered: []string{"rspamd: 2 header changes"},
 	}}).ID
 	m := get[api.OneMessage](t, c, "/v1/messages/"+id.String())
-	if m.State != api.StateSuspended || m.Reason != "quarantine: looks odd" || m.Detail.Quarantine != "looks odd" {
+	if m.State != api.StateSuspended || m.LastError != "quarantine: looks odd" || m.Detail.Quarantine != "looks odd" {
 		t.Errorf("got %+v %+v", m.Message, m.Detail)
 	}
-	if list := get[api.List[api.Message]](t, c, "/v1/messages", "reason_match", "odd").Items; len(list) != 1 || list[0].ID != id {
+	if list := get[api.List[api.Message]](t, c, "/v1/messages", "error_match", "odd").Items; len(list) != 1 || list[0].ID != id {
 		t.Errorf("filtering by reason: got %+v", list)
 	}
 	body, err := c.Open(t.Context(), "/v1/messages/"+id.String()+"/content", nil, "*/*")
@@ -558,7 +558,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 func TestBoundaryEndpoints(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	if got := post[api.Token](t, c, "/v1/tokens", nil, api.TokenRequest{Uses: 2}); got.Token != "token-member-2-1h0m0s" {
+	if got := post[api.Token](t, c, "/v1/tokens", nil, api.TokenRequest{MaxUses: 2}); got.Token != "token-member-2-1h0m0s" {
 		t.Errorf("token: %+v", got)
 	}
 	members := get[api.List[api.MemberInfo]](t, c, "/v1/members").Items

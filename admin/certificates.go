@@ -112,7 +112,7 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 	name := p.r.PathValue("name")
 	client, ok := p.view.Peer(name)
 	switch {
-	case !ok && !req.Stolen:
+	case !ok && !req.Compromised:
 		return api.NotFoundf("client %q not found", name)
 	case !ok:
 		// Record the theft even though the name is unknown. The attacker may
@@ -122,7 +122,7 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 		client.Name = name
 		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", client.Name)
 		p.warnf(theftWarning)
-	case req.Stolen && client.Role == tables.RoleClient:
+	case req.Compromised && client.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
 
@@ -130,7 +130,7 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 	p.addItemAndStep(item, command.KindPeer, command.PeerChange{
 		Op:          ops.Remove,
 		Name:        client.Name,
-		Compromised: req.Stolen,
+		Compromised: req.Compromised,
 		By:          req.By,
 		Reason:      req.Reason,
 	})
@@ -147,7 +147,7 @@ func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
 	var list []api.TokenInfo
 	for k := range c.view.Tokens() {
 		if k.UsesLeft > 0 && c.now < k.Expires {
-			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, Uses: k.UsesLeft, Until: k.Expires, By: k.By})
+			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, UsesLeft: k.UsesLeft, Expires: k.Expires, By: k.By})
 		}
 	}
 	return slices.Values(list), nil

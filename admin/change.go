@@ -114,7 +114,7 @@ func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action !
 // change.
 func (p *plan) commit() (api.Change, error) {
 	p.closeView() // don't hold the view while commands are simulated or applied
-	change := api.Change{AsOf: p.asOf, DryRun: p.req.DryRun, Items: p.items, Warnings: p.warnings, NeedsConsent: p.needsConfirmation}
+	change := api.Change{AsOf: p.asOf, DryRun: p.req.DryRun, Items: p.items, Warnings: p.warnings, NeedsConfirmation: p.needsConfirmation}
 	if change.Items == nil {
 		change.Items = []api.ChangeItem{}
 	}

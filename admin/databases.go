@@ -71,7 +71,7 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 		case !isKnown && !isAdd:
 			return noSuchCopy(old, c.Name)
 		case req.Op == ops.CopyRemove:
-			if err := p.checkUnreplicated(old, c.Name, req.Consent); err != nil {
+			if err := p.checkUnreplicated(old, c.Name, req.Confirm); err != nil {
 				return err
 			}
 			put.RemoveCopies = append(put.RemoveCopies, c.Name)

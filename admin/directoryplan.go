@@ -153,20 +153,20 @@ func (d *directoryPlan) changedDomains() map[string]bool {
 }
 
 // warnWithoutRoute warns if domains includes an accepted domain but there's no
-// route for sending bounces to external senders. Bounces go to notice-next-hop
+// route for sending bounces to external senders. Bounces go to notification-next-hop
 // if that parameter is set. Otherwise they follow the default route, the domain
 // named "*", which only reaches external senders if it relays to a next hop.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 	defaultRoute, exists := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	switch {
-	case d.view.Params().NoticeNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
+	case d.view.Params().NotificationNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
 	case !exists:
 		d.warnf("there is no route to other domains, so external senders will not receive bounces; add one: " +
 			"mailraft directory domain add '*' --next-hop smtp://HOST:PORT, or mx: for direct delivery")
 	case isAccepted(defaultRoute):
 		d.warnf("only senders with a local mailbox will receive bounces; to reach other senders, run: " +
-			"mailraft config set notice-next-hop=smtp://127.0.0.1:25")
+			"mailraft config set notification-next-hop=smtp://127.0.0.1:25")
 	}
 }
 

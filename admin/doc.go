@@ -39,7 +39,7 @@
 //
 // Risky changes are rejected unless the administrator overrides the check:
 //
-//   - req.Consent (--confirm) accepts a loss of mail by naming the affected
+//   - req.Confirm (--confirm) accepts a loss of mail by naming the affected
 //     object. A dry run counts as confirmed.
 //   - req.Force (--force) allows a harmful directory change, or an activation
 //     whose final sync fails.
@@ -104,9 +104,9 @@ type Contents interface {
 	// Open opens a message's content, fetching it from another member if it
 	// isn't stored locally.
 	Open(ctx context.Context, id mail.ContentID) (io.ReadSeekCloser, error)
-	// Unstored returns the messages that would be lost if the given member were
+	// MissingContent returns the messages that would be lost if the given member were
 	// removed, because no other member has their content.
-	Unstored(ctx context.Context, removed mail.MemberID) ([]api.Unstored, error)
+	MissingContent(ctx context.Context, removed mail.MemberID) ([]api.MissingContent, error)
 }
 
 // Repair restores missing content that was salvaged from an old data directory.
@@ -123,7 +123,7 @@ type Repair interface {
 type Boundary interface {
 	// NewToken creates a join token. Only its hash is stored, so the token
 	// can't be retrieved later. The caller must have filled in the defaults for
-	// req's Role, Uses and Lifetime.
+	// req's Role, MaxUses and TTL.
 	NewToken(ctx context.Context, req api.TokenRequest) (string, error)
 	// TransferLeader transfers leadership to the given member and returns the
 	// new leader. If to is 0, it picks a member.

@@ -22,8 +22,8 @@ func formatDomain(d api.Domain) string {
 	if d.Verify {
 		s += " verify"
 	}
-	if d.HasList {
-		s += " has-list"
+	if d.ListedOnly {
+		s += " listed-only"
 	}
 	s += phrase.Prefix(" delimiters=", d.Delimiters)
 	return s + phrase.Prefix(" database=", d.Database) + phrase.Prefix(" next-hop=", d.NextHop)

@@ -25,7 +25,7 @@ var helpdeskRoutes = []string{
 	"GET /v1/members",
 	"GET /v1/messages",
 	"GET /v1/messages/{id}",
-	"GET /v1/track",
+	"GET /v1/tracking/events",
 	"GET /v1/tracking",
 	"GET /v1/queues",
 	"GET /v1/queues/summary",
@@ -64,17 +64,17 @@ func addHelpdeskRequest(c *call, req api.CreateResubmitRequest) (added api.Added
 	req.OwnMail = true
 
 	// Copy the allowed fields. If the copy differs from req, some other field
-	// was set. (Again delivers messages even if the mailbox already has them.)
+	// was set.
 	allowed := api.CreateResubmitRequest{
-		ChangeRequest: req.ChangeRequest,
-		Recipients:    req.Recipients,
-		OwnMail:       true,
-		Sender:        req.Sender,
-		IDs:           req.IDs,
-		MessageID:     req.MessageID,
-		Start:         req.Start,
-		End:           req.End,
-		Again:         req.Again,
+		ChangeRequest:   req.ChangeRequest,
+		Recipients:      req.Recipients,
+		OwnMail:         true,
+		Sender:          req.Sender,
+		IDs:             req.IDs,
+		MessageID:       req.MessageID,
+		Start:           req.Start,
+		End:             req.End,
+		AllowDuplicates: req.AllowDuplicates,
 	}
 	if !reflect.DeepEqual(req, allowed) {
 		return added, api.Forbiddenf("the helpdesk role can only specify the mailbox, sender, messages and time range")

@@ -40,7 +40,7 @@ func sendAsHelpdesk(b *admintest.Boundary, request, body string) *httptest.Respo
 func TestHelpdeskIsForbiddenOnAllOtherRoutes(t *testing.T) {
 	want := []string{
 		"GET /v1/members", "GET /v1/messages", "GET /v1/messages/{id}", "GET /v1/queues", "GET /v1/queues/summary",
-		"GET /v1/requests", "GET /v1/requests/{id}", "GET /v1/status", "GET /v1/track", "GET /v1/tracking",
+		"GET /v1/requests", "GET /v1/requests/{id}", "GET /v1/status", "GET /v1/tracking", "GET /v1/tracking/events",
 		"POST /v1/messages/retry", "POST /v1/queues/retry", "POST /v1/requests",
 	}
 	b := admintest.New(t)
@@ -111,7 +111,7 @@ func TestHelpdeskRetryDoesNotResumeHeldMail(t *testing.T) {
 	sendAsHelpdesk(b, "POST /v1/messages/retry", `{"all":true}`)
 	sendAsHelpdesk(b, "POST /v1/messages/retry?state=suspended,poison", `{}`)
 	sendAsHelpdesk(b, "POST /v1/queues/retry", `{"all":true}`)
-	sendAsHelpdesk(b, "POST /v1/requests", `{"recipients":["eve@example.test"],"again":true}`)
+	sendAsHelpdesk(b, "POST /v1/requests", `{"recipients":["eve@example.test"],"allow_duplicates":true}`)
 	advance(b, 1)
 	if after := listAll(t, b, "state", "suspended,poison"); !reflect.DeepEqual(after, held) {
 		t.Errorf("held messages changed: got\n%+v, want\n%+v", after, held)
@@ -155,12 +155,12 @@ func TestHelpdeskResubmitAllowsOnlyListedFields(t *testing.T) {
 		"message_id":           {value: `"1@client.test"`, isAllowed: true},
 		"start":                {value: `"1h"`, isAllowed: true},
 		"end":                  {value: `"1m"`, isAllowed: true},
-		"again":                {value: `true`, isAllowed: true},
+		"allow_duplicates":     {value: `true`, isAllowed: true},
 		"database":             {value: `"DB1"`},
 		"resubmit_to":          {value: `"eve@example.test"`},
 		"unresponsive_primary": {value: `"m1"`},
 		"correlation_id":       {value: `"x"`},
-		"returned":             {value: `true`},
+		"bounced":              {value: `true`},
 		"unrestored":           {value: `"1"`},
 		"rate":                 {value: `1`},
 	}
@@ -255,7 +255,7 @@ func TestEventsNameTheClientAndItsUser(t *testing.T) {
 	}
 }
 
-const resendToBob = `{"recipients":["bob@example.test"],"again":true}`
+const resendToBob = `{"recipients":["bob@example.test"],"allow_duplicates":true}`
 
 // A resubmission is a new message, so it would bypass the hold.
 func TestHelpdeskDoesNotResubmitHeldMail(t *testing.T) {

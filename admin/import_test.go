@@ -56,7 +56,7 @@ func randomSettings(rng *rand.Rand) (doc api.Document, addresses []string) {
 			api.Domain{},
 			api.Domain{Name: name, Kind: api.Accepted, Database: "DB1", Delimiters: pickOne(rng, "+", "none")},
 			api.Domain{Name: name, Kind: api.Accepted, Database: "DB1", AnyMailbox: rng.IntN(2) == 0},
-			api.Domain{Name: name, Kind: api.Relay, NextHop: "smtp://next:25", HasList: true},
+			api.Domain{Name: name, Kind: api.Relay, NextHop: "smtp://next:25", ListedOnly: true},
 			api.Domain{Name: name, Kind: api.Relay, NextHop: "smtp://next:25"})
 		if domain.Name != "" {
 			doc.Domains = append(doc.Domains, domain)
@@ -134,7 +134,7 @@ func TestRecipientListIsEnforcedOnlyOnceLoaded(t *testing.T) {
 			}
 			post[api.Change](t, c, "/v1/import", nil, req)
 		})
-		if !get[api.One[api.Domain]](t, c, "/v1/domains/relayed.test").Item.HasList {
+		if !get[api.One[api.Domain]](t, c, "/v1/domains/relayed.test").Item.ListedOnly {
 			t.Errorf("the list is not enforced (interrupted: %t)", isInterrupted)
 		}
 	}

@@ -26,7 +26,7 @@ func newSiteSettings() api.Document {
 		},
 		Domains: []api.Domain{
 			{Name: "site.test", Kind: api.Accepted, Database: "One"},
-			{Name: "relayed.test", Kind: api.Relay, NextHop: "smtp://old:25", HasList: true},
+			{Name: "relayed.test", Kind: api.Relay, NextHop: "smtp://old:25", ListedOnly: true},
 			{Name: "open.test", Kind: api.Accepted, Database: "One", AnyMailbox: true},
 			{Name: "*", Kind: api.Relay, NextHop: "smtp://out:25"},
 		},

@@ -77,8 +77,8 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	}
 
 	listed := objectKeys(doc)
-	addIfSurplus := func(kind ops.Object, name, key string, hasList bool) {
-		if shouldRemove(kind, name, hasList && !listed[api.ObjectName{Kind: kind, Name: key}]) {
+	addIfSurplus := func(kind ops.Object, name, key string, listedOnly bool) {
+		if shouldRemove(kind, name, listedOnly && !listed[api.ObjectName{Kind: kind, Name: key}]) {
 			s.objects = append(s.objects, api.ObjectName{Kind: kind, Name: name})
 		}
 	}
@@ -129,7 +129,7 @@ func changesParameter(v *tables.View, name, value string) bool {
 // importParameters plans to set the parameters that differ from the document,
 // and to reset the surplus ones. Unchanged parameters aren't set explicitly, so
 // they'll pick up any future change to their defaults. A change that would
-// destroy mail requires req.Consent.
+// destroy mail requires req.Confirm.
 //
 // It reports whether the plan shortens safety-net-hold-time. If so, the caller
 // must change the database copies first, because a copy's deliberate lag must
@@ -147,7 +147,7 @@ func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHo
 	if len(set) == 0 {
 		return false, nil
 	}
-	return planValues(p, set, req.Consent)
+	return planValues(p, set, req.Confirm)
 }
 
 // importDatabases plans to add or update databases. Turning off recipient

@@ -82,7 +82,7 @@ func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 	isLoadedButUnused := func(m api.DocumentMailbox) bool {
 		old, _ := d.existingMailbox(m.Address)
 		domain := d.domainOf(m.Address)
-		return slices.Contains(old.SourceNames(), d.source) && domain.Kind == api.Relay && !domain.HasList
+		return slices.Contains(old.SourceNames(), d.source) && domain.Kind == api.Relay && !domain.ListedOnly
 	}
 	if !isFirst && !slices.ContainsFunc(mailboxes, isLoadedButUnused) {
 		return
@@ -91,8 +91,8 @@ func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
 		// Unlike d.view, domainOf reflects the changes planned so far, so each
 		// domain is only changed once.
-		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
-			domain.HasList = true
+		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.ListedOnly {
+			domain.ListedOnly = true
 			d.addDomains([]api.Domain{domain}, nil /* remove */)
 			if isFirst {
 				d.newlyRestrictedDomains = append(d.newlyRestrictedDomains, domain.Key())

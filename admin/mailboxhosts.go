@@ -156,7 +156,7 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 // ops.Return should undo.
 func wasMovedOff(d tables.Database, c api.Copy) bool {
 	switch {
-	case slices.Contains(d.Vacated, c.Name), c.Name == d.Designated():
+	case slices.Contains(d.Vacated, c.Name), c.Name == d.FailbackCopy():
 		return true
 	case c.Name != d.Previous, d.IsReturn:
 		return false

@@ -81,7 +81,7 @@ func planMember(p *plan, req api.MemberRequest) error {
 // planFormerRemoval plans the removal of a member that's no longer in the
 // cluster, which is useful in two cases:
 //
-//   - Its disk was stolen (req.Stolen), and the theft needs to be recorded.
+//   - Its disk was stolen (req.Compromised), and the theft needs to be recorded.
 //   - It was dropped when the cluster was recovered from a loss of quorum, and
 //     the cluster is still waiting for it to come back with its mail
 //     (IsAwaited). Removing it gives up on that mail.
@@ -90,26 +90,32 @@ func planMember(p *plan, req api.MemberRequest) error {
 func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound error) error {
 	for f := range p.view.FormerMembers() {
 		isNamed := strings.EqualFold(f.Name, name) || f.ID.String() == name
-		if !isNamed || !req.Stolen && !f.IsAwaited() {
+		if !isNamed || !req.Compromised && !f.IsAwaited() {
 			continue
 		}
 
 		warning := "mail stored only on " + f.Name + " will be treated as lost, and resubmit requests will stop waiting for it"
-		if req.Stolen {
+		if req.Compromised {
 			warning = theftWarning
-		} else if !p.isConfirmed(req.Consent, f.Name) {
+		} else if !p.isConfirmed(req.Confirm, f.Name) {
 			return api.Forbiddenf("%s. To accept the loss, use %s", warning, phrase.ShellCommand("--confirm", f.Name))
 		}
 		p.warn(warning)
 
 		// For a former member, SkipDrain means giving up on its mail. Reporting
 		// a theft doesn't do that.
-		remove := command.MemberRemove{Member: f.ID, SkipDrain: !req.Stolen, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
+		remove := command.MemberRemove{
+			Member:      f.ID,
+			SkipDrain:   !req.Compromised,
+			Compromised: req.Compromised,
+			By:          req.By,
+			Reason:      req.Reason,
+		}
 		p.addItemAndStep(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return nil
 	}
 
-	if req.Stolen {
+	if req.Compromised {
 		return api.NotFoundf("no current or former member named %q", name)
 	}
 	return notFound
@@ -154,14 +160,14 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 
 // planRemoval plans the removal of a member. A failed member still counts as up
 // until it has gone without a lease for shadow-resubmit-time-span. If the
-// member is up, it's drained first unless req.Now or req.Stolen is set. With
+// member is up, it's drained first unless req.Now or req.Compromised is set. With
 // req.Dead, the administrator expects it to be down, so the removal fails if
 // it's up.
 func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	p.warnTooFewMembers(m)
 
 	// An attacker has the member's key, so we can't wait for it to drain.
-	if req.Stolen {
+	if req.Compromised {
 		req.Now = true
 		p.warnf(theftWarning)
 	}
@@ -193,7 +199,7 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 
 	// A member that's down can't be drained.
 	skipDrain := req.Now || !m.Up
-	remove := command.MemberRemove{Member: m.ID, SkipDrain: skipDrain, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
+	remove := command.MemberRemove{Member: m.ID, SkipDrain: skipDrain, Compromised: req.Compromised, By: req.By, Reason: req.Reason}
 	p.addItemAndStep(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
 }
@@ -210,7 +216,7 @@ const lostPerEntry = 1000
 // of any other member. They only mark it themselves once every other member has
 // replied that it doesn't have it.
 func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
-	onlyOnDead, err := p.Contents.Unstored(p.ctx, dead.ID)
+	onlyOnDead, err := p.Contents.MissingContent(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
 			"%v; to remove %s without checking whether other members have its messages, use --now",
@@ -248,7 +254,7 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	text := fmt.Sprintf("only %s has the content of %s (%d bytes), including %s; "+
 		"without it they will remain queued and be neither delivered nor bounced",
 		dead.Name, english.Plural(len(onlyOnDead), "message", ""), bytes, onlyOnDead[0].ID)
-	if !p.isConfirmed(req.Consent, dead.Name) {
+	if !p.isConfirmed(req.Confirm, dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To accept the loss, use %s",
 			text, phrase.ShellCommand("--confirm", dead.Name))
 	}
@@ -392,19 +398,19 @@ const maxTokenLifetime = 7 * 24 * time.Hour
 // only on that member.
 func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	t = api.Token{
-		Role:     cmp.Or(req.Role, tables.RoleMember),
-		Uses:     cmp.Or(req.Uses, 1),
-		Lifetime: cmp.Or(req.Lifetime, mail.Duration(time.Hour.Milliseconds())),
+		Role:    cmp.Or(req.Role, tables.RoleMember),
+		MaxUses: cmp.Or(req.MaxUses, 1),
+		TTL:     cmp.Or(req.TTL, mail.Duration(time.Hour.Milliseconds())),
 	}
 	switch {
 	case !slices.Contains(tokenRoles, t.Role):
 		return t, api.BadRequestf("role: %q is not one of %s", t.Role, ops.List(tokenRoles))
-	case req.Replace != "" && t.Uses != 1:
+	case req.Replace != "" && t.MaxUses != 1:
 		return t, api.BadRequestf("uses: a token that replaces a member can be used only once")
-	case t.Uses < 1 || t.Uses > 100:
-		return t, api.BadRequestf("uses: %d is not between 1 and 100", t.Uses)
-	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > maxTokenLifetime:
-		return t, api.BadRequestf("token lifetime %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
+	case t.MaxUses < 1 || t.MaxUses > 100:
+		return t, api.BadRequestf("uses: %d is not between 1 and 100", t.MaxUses)
+	case t.TTL.Std() < time.Minute || t.TTL.Std() > maxTokenLifetime:
+		return t, api.BadRequestf("token lifetime %s is not between 1m and 7d", mail.FormatDuration(t.TTL.Std()))
 	}
 
 	c.openView()
@@ -417,7 +423,7 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	self, _ := c.view.Member(c.Self)
 	c.closeView()
 
-	req.Role, req.Uses, req.Lifetime = t.Role, t.Uses, t.Lifetime
+	req.Role, req.MaxUses, req.TTL = t.Role, t.MaxUses, t.TTL
 	// A token belongs to the client, not to one of its users, so that removing
 	// the client revokes it. The log entry below still names the user.
 	req.By = strings.TrimSuffix(req.By, userSuffix(c.r))
@@ -427,7 +433,7 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	t.Address = self.Addr
 
 	const noIndex = 0 // NewToken doesn't return its log index
-	limits := fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))
+	limits := fmt.Sprintf("uses=%d life=%s", t.MaxUses, mail.FormatDuration(t.TTL.Std()))
 	c.logChanges(noIndex, api.ChangeItem{
 		Kind:   ops.Token,
 		Name:   string(t.Role),

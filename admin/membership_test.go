@@ -21,7 +21,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 	for n := range byte(3) {
 		id := b.Accept(n+1, "a@client.test", 100, "bob@example.test")
 		ids = append(ids, id)
-		b.UnstoredMessages = append(b.UnstoredMessages, api.Unstored{ID: id, Size: 100, Sender: "a@client.test", Active: true})
+		b.MissingContentMessages = append(b.MissingContentMessages, api.MissingContent{ID: id, Size: 100, Sender: "a@client.test", Active: true})
 	}
 	c := newClient(t, b)
 	remove := func(o api.MemberRequest) (ch api.Change, err error) {
@@ -42,7 +42,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 		}
 		return n
 	}
-	if _, err := remove(api.MemberRequest{Consent: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still be delivering mail") {
+	if _, err := remove(api.MemberRequest{Confirm: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still be delivering mail") {
 		t.Errorf("member that is up: %v", err)
 	}
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
@@ -52,7 +52,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 		t.Errorf("member that is down, without dead: %v", err)
 	}
 	for _, consent := range []string{"", "m2"} {
-		if _, err := remove(api.MemberRequest{Consent: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--confirm m3") {
+		if _, err := remove(api.MemberRequest{Confirm: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--confirm m3") {
 			t.Errorf("confirmation %q: %v", consent, err)
 		}
 	}
@@ -67,7 +67,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 			t.Errorf("%s is not listed", id)
 		}
 	}
-	if ch, err = remove(api.MemberRequest{Consent: "M3"}); err != nil || ch.Count != 4 || lost() != 3 {
+	if ch, err = remove(api.MemberRequest{Confirm: "M3"}); err != nil || ch.Count != 4 || lost() != 3 {
 		t.Errorf("with confirmation: %v, %+v, %d marked as lost", err, ch, lost())
 	}
 	v := b.View()
@@ -123,7 +123,7 @@ func TestTheftCanBeReportedAfterRemoval(t *testing.T) {
 		if err := c.Post(t.Context(), path, nil, api.ChangeRequest{}, new(api.Change)); err == nil {
 			t.Errorf("%s succeeded without reporting a theft", path)
 		}
-		if err := c.Post(t.Context(), path, nil, api.ClientRequest{Stolen: true}, new(api.Change)); err != nil {
+		if err := c.Post(t.Context(), path, nil, api.ClientRequest{Compromised: true}, new(api.Change)); err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
 		v := b.View()
@@ -131,7 +131,7 @@ func TestTheftCanBeReportedAfterRemoval(t *testing.T) {
 			t.Errorf("%s left %d tokens, want 0", path, len(tokens))
 		}
 		v.Close()
-		if got := newServer(b).Status(t.Context()).Boundary.StolenMember; got != wantStolen {
+		if got := newServer(b).Status(t.Context()).Boundary.CompromisedMember; got != wantStolen {
 			t.Errorf("%s: the status names %q as stolen, want %q", path, got, wantStolen)
 		}
 	}

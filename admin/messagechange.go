@@ -137,7 +137,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 	if changed == 0 || len(selection.IDs) > 0 || !slices.Contains(irreversibleOps, op) {
 		return nil
 	}
-	return p.requireConfirmation(req.Consent, fmt.Sprintf("this will %s %s for %s",
+	return p.requireConfirmation(req.Confirm, fmt.Sprintf("this will %s %s for %s",
 		op, english.Plural(changed, "message", ""), english.Plural(recipients, "recipient", "")))
 }
 
@@ -172,7 +172,7 @@ func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) 
 	if err != nil {
 		return nil, err
 	}
-	if filter.Address != "" || filter.Words != "" { // these match senders as well as recipients
+	if filter.Address != "" || filter.Search != "" { // these match senders as well as recipients
 		return nil, api.BadRequestf("this filter is ambiguous when changing messages; use --sender, --recipient or --subject")
 	}
 
@@ -193,7 +193,7 @@ func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) 
 // future. "--older-than 23:00" typed after midnight would select everything.
 func (c *call) newChangeSelection(filter api.Filter) (*view.Selection, error) {
 	const slack = 10 * time.Minute // c.now is only as recent as the last log entry
-	if cutoff := filter.Older.Resolve(c.now); cutoff > c.now.Add(slack) {
+	if cutoff := filter.OlderThan.Resolve(c.now); cutoff > c.now.Add(slack) {
 		return nil, api.BadRequestf("--older-than %s is in the future; specify an earlier date, or an age such as 2h", cutoff)
 	}
 	return view.NewSelection(c.view, filter)

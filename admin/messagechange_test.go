@@ -39,7 +39,7 @@ func selectingFilters(m *tables.Message, r *tables.Recipient) url.Values {
 		q.Add("state", "suspended")
 	}
 	if r.Reply != nil {
-		q.Add("reason_match", r.Reply.Text)
+		q.Add("error_match", r.Reply.Text)
 	}
 	return q
 }
@@ -53,8 +53,8 @@ func randomFilter(rng *rand.Rand, id mail.ID) url.Values {
 			[]string{"recipient", "anna@example.test", "ben@example.test", "<>"},
 			[]string{"database", "DB1", "DB2"},
 			[]string{"queue", "db/DB1", "db/DB2", "unrouted"},
-			[]string{"reason_match", "quota"},
-			[]string{"state", "unrouted", "delivered", "failed", "redirected", "undelivered"},
+			[]string{"error_match", "quota"},
+			[]string{"state", "unrouted", "delivered", "failed", "redirected", "resubmit-failed"},
 			[]string{"state", "unrouted", "pending", "suspended", "all"})
 		if name := choice[0]; name == "state" || !q.Has(name) {
 			q.Add(name, pickOne(rng, choice[1:]...))
@@ -125,7 +125,7 @@ func TestRandomChangesAffectOnlySelectedMail(t *testing.T) {
 			changed := 0
 			for n := range byte(100) {
 				q := randomFilter(rng, s.queueRandomMessage(rng, n+2))
-				op, req := pickOne(rng, ops.Remove, ops.Bounce, ops.Redirect), api.MessageRequest{Consent: "test"}
+				op, req := pickOne(rng, ops.Remove, ops.Bounce, ops.Redirect), api.MessageRequest{Confirm: "test"}
 				if op == ops.Redirect {
 					req.To, req.All = "heir@example.test", true
 				}
@@ -138,11 +138,11 @@ func TestRandomChangesAffectOnlySelectedMail(t *testing.T) {
 			}
 
 			for _, name := range []string{"request-retention", "safety-net-hold-time"} {
-				req := api.ParameterRequest{Set: map[string]string{name: "2h"}, Consent: "test"}
+				req := api.ParameterRequest{Set: map[string]string{name: "2h"}, Confirm: "test"}
 				_ = s.c.Post(t.Context(), "/v1/parameters", nil, req, new(api.Change)) // a rejection protects the mail too
 			}
 			s.age(3 * time.Hour)
-			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Consent: "test", Retained: "DB1"})
+			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Confirm: "test", Retained: "DB1"})
 			s.expectWarning(true)
 			post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
 			if got := s.run(2, mail.Delivered); !slices.Contains(got, "anna") {
@@ -159,7 +159,7 @@ func TestChangesRejectUnknownQueryParameters(t *testing.T) {
 		if method == http.MethodGet {
 			continue
 		}
-		for _, q := range []string{"dry_run=true", "reason-match=quota", "sender=a@b.test;size=1", "sender=100%@b.test"} {
+		for _, q := range []string{"dry_run=true", "error-match=quota", "sender=a@b.test;size=1", "sender=100%@b.test"} {
 			w := httptest.NewRecorder()
 			handler.ServeHTTP(w, httptest.NewRequest(method, fmt.Sprint(path, "?", q), nil))
 			if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), "query") {

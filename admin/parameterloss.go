@@ -57,7 +57,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		// Search for the messages whose tracking records would be deleted. The
 		// count is a lower bound if the search stopped early or some members
 		// didn't respond.
-		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
+		expiring := api.Filter{OlderThan: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
 		found, err := p.Tracking(p.ctx, expiring)
 		if err != nil {
 			return err

@@ -21,14 +21,14 @@ func TestParametersThatRemoveMailImmediatelyNeedConfirmation(t *testing.T) {
 		accepted := b.Now
 		s := newServer(b)
 		s.Tracking = func(_ context.Context, q api.Filter) (found api.Tracked, err error) {
-			if q.Older.Resolve(0) > accepted {
+			if q.OlderThan.Resolve(0) > accepted {
 				found.Items = make([]api.Message, 2)
 			}
 			return found, nil
 		}
 		client := clientOf(t, s)
 		set := func(value, consent string, dryRun bool) (change api.Change, err error) {
-			order := api.ParameterRequest{ChangeRequest: api.ChangeRequest{DryRun: dryRun}, Set: map[string]string{c.name: value}, Consent: consent}
+			order := api.ParameterRequest{ChangeRequest: api.ChangeRequest{DryRun: dryRun}, Set: map[string]string{c.name: value}, Confirm: consent}
 			err = client.Post(t.Context(), "/v1/parameters", nil, order, &change)
 			return change, err
 		}
@@ -66,7 +66,7 @@ func TestShorterTrackingNeedsConfirmationAfterIncompleteSearch(t *testing.T) {
 			t.Errorf("search result %+v: got %v, want a request for confirmation", found, err)
 		}
 
-		req.Consent = "test"
+		req.Confirm = "test"
 		post[api.Change](t, client, "/v1/parameters", nil, req)
 	}
 }

@@ -76,7 +76,7 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 	if len(set) == 0 {
 		return api.BadRequestf("no parameter given; want NAME=VALUE")
 	}
-	_, err = planValues(p, set, req.Consent)
+	_, err = planValues(p, set, req.Confirm)
 	return err
 }
 

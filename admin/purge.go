@@ -93,7 +93,7 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 	if unrestored > 0 {
 		loss += fmt.Sprintf("; users are still missing %d of them after a failover", unrestored)
 	}
-	return p.requireConfirmation(req.Consent, loss)
+	return p.requireConfirmation(req.Confirm, loss)
 }
 
 // isRetainedOnlyFor reports whether m is in the Safety Net solely because of

@@ -27,7 +27,7 @@ func TestPurgeNeedsConfirmationAndKeepsOtherMail(t *testing.T) {
 	const path = "/v1/safetynet/purge"
 	bomber := query("sender", "bomber@client.test")
 
-	if err := c.Post(t.Context(), path, query("older", "1s"), api.PurgeRequest{Consent: "test"}, nil); err == nil {
+	if err := c.Post(t.Context(), path, query("older_than", "1s"), api.PurgeRequest{Confirm: "test"}, nil); err == nil {
 		t.Error("mail was purged without a client or sender")
 	}
 	if err := c.Post(t.Context(), path, bomber, api.PurgeRequest{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
@@ -40,7 +40,7 @@ func TestPurgeNeedsConfirmationAndKeepsOtherMail(t *testing.T) {
 	if !exists(flood) {
 		t.Fatal("mail was purged without confirmation")
 	}
-	post[api.Change](t, c, path, bomber, api.PurgeRequest{Consent: "test"})
+	post[api.Change](t, c, path, bomber, api.PurgeRequest{Confirm: "test"})
 	for id, want := range map[mail.ID]bool{flood: false, queued: true, other: true} {
 		if exists(id) != want {
 			t.Errorf("message %s exists: %t, want %t", id, !want, want)

@@ -268,7 +268,7 @@ func isRelayInUse(v *tables.View, queue mail.QueueKey) bool {
 			return queue.NextHop() != directory.MX+":"
 		}
 	}
-	return v.HasParked(queue) || queue.NextHop() == v.Params().NoticeNextHop
+	return v.HasParked(queue) || queue.NextHop() == v.Params().NotificationNextHop
 }
 
 // planQueueRetry plans an immediate retry of the deferred messages in the

@@ -117,10 +117,10 @@ func (p *hostPlan) expectsStandby(d tables.Database) bool {
 }
 
 // failBack plans a switchover back to c if it's currently passive and is the
-// designated copy, the one that users were on before the reboot. If something
+// failback copy, the one that users were on before the reboot. If something
 // prevents that, the plan reports why.
 func (p *hostPlan) failBack(d tables.Database, c api.Copy) {
-	if c.Name == d.Active || c.Name != d.Designated() {
+	if c.Name == d.Active || c.Name != d.FailbackCopy() {
 		return
 	}
 

@@ -231,7 +231,7 @@ func TestRevertFailsOverOnceAndFailsBackAfterTheMerge(t *testing.T) {
 		s.Pass(3 * time.Minute)
 		s.ReportServer("a", admintest.HealthyServer())
 		s.Must(command.KindDatabase, command.DatabaseChange{
-			Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "a", DataThrough: snapshotAt}}, Run: tables.RunState{Prepares: true},
+			Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "a", DataThrough: snapshotAt}}, Run: tables.RunState{SupportsSwitchover: true},
 		})
 		s.hostOp("a", ops.Failback)
 		s.expectActive("b")

@@ -48,7 +48,7 @@ func (s *testSite) database() tables.Database {
 }
 
 func (s *testSite) reportRun(c command.DatabaseChange) {
-	c.Run.Prepares = true
+	c.Run.SupportsSwitchover = true
 	s.ReportReplication(c)
 }
 
@@ -189,17 +189,17 @@ func TestEachEventRespectsStandbyRating(t *testing.T) {
 		"an outdated file":     {find(api.FindingOutdated), ready},
 		"a copied main.cf":     {find(api.FindingPostfixFallback), ready},
 		"differing files":      {find(api.FindingFilesDiffer), ready},
-		"uncompared files":     {find(api.FindingFilesUncompared), ready},
+		"uncompared files":     {find(api.FindingFileCompareFailed), ready},
 		"unsafe permissions":   {find(api.FindingPermissions), ready},
 		"a full state disk":    {find(api.FindingStateDisk), ready},
 		"a disabled account":   {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1, Disabled: 1}}), ready},
 		"a nearly full disk":   {find(api.FindingDiskLow), remarkable},
-		"no comparison":        {find(api.FindingUncompared), remarkable},
+		"no comparison":        {find(api.FindingCompareFailed), remarkable},
 		"a failing mailbox":    {func(s *testSite, _ string) { s.failMailbox(tables.RunState{}) }, impaired},
 		"a mailbox far behind": {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1}}), impaired},
 		"waiting mailboxes":    {report(command.DatabaseChange{Run: tables.RunState{Waiting: 3}}), impaired},
 		"stale passwords":      {find(api.FindingUserReplication), impaired},
-		"a failed rehearsal":   {find(api.FindingSelfTest), impaired},
+		"a failed rehearsal":   {find(api.FindingSelfTestFailed), impaired},
 		"a bypass in Postfix":  {find(api.FindingPostfixBypass), impaired},
 		"different settings": {func(s *testSite, passive string) {
 			s.ReportServer(passive, api.ServerReport{Comparison: &api.Comparison{At: s.Now, Count: 1}})

@@ -165,7 +165,7 @@ func planCacheFlush(p *plan, req api.RecipientsRequest) error {
 			return api.Conflictf("%s is not verified against a mailbox server; see: %s",
 				text, phrase.ShellCommand("mailraft directory resolve", text))
 		}
-		p.addItems(newItem(ops.Recipient, text, ops.Forget))
+		p.addItems(newItem(ops.Recipient, text, ops.FlushCache))
 	}
 	p.addStep(command.KindRecipients, command.RecipientAnswers{Flush: req.Addresses, By: req.By, Reason: req.Reason})
 	return nil

@@ -44,7 +44,7 @@ func TestReadersCannotChangeAnythingOrReadMail(t *testing.T) {
 		{tables.RoleMonitor, "GET", "/v1/members", true},
 		{tables.RoleMonitor, "GET", "/v1/messages", true},
 		{tables.RoleMonitor, "GET", "/v1/tracking", true},
-		{tables.RoleMonitor, "GET", "/v1/track", true},
+		{tables.RoleMonitor, "GET", "/v1/tracking/events", true},
 		{tables.RoleMonitor, "POST", "/v1/status", true},
 		{tables.RoleMonitor, "POST", "/v1/databases/DB1/report", true},
 		{tables.RoleReader, "POST", "/v1/databases/DB1/report", true},
@@ -160,7 +160,7 @@ func TestMemoryIntensivePatternsAreRejected(t *testing.T) {
 		`((\pL{9}){9}){9}`:            false,
 		strings.Repeat("x", 9000):     false,
 	} {
-		if _, err := api.ParseFilter(query("reason_match", pattern)); (err == nil) != isAllowed {
+		if _, err := api.ParseFilter(query("error_match", pattern)); (err == nil) != isAllowed {
 			t.Errorf("%.30s: %v", pattern, err)
 		}
 	}

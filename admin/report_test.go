@@ -203,7 +203,7 @@ func TestActivationDryRunStartsAtEarliestException(t *testing.T) {
 }
 
 func TestManualReportCoversExceptionsOnlyIfRepeated(t *testing.T) {
-	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Seeded: true}: 0} {
+	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {SupportsSwitchover: true}: 0, {Seeded: true}: 0} {
 		b := admintest.New(t)
 		c := newClient(t, b)
 		addCopy(b, tables.Copy{Name: "b"})

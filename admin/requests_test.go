@@ -120,7 +120,7 @@ func TestRequests(t *testing.T) {
 	beside := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1"})
 	advance(b, 2)
 	r = get[api.OneRequest](t, c, "/v1/requests/"+beside.ID)
-	if r.State != api.RequestCompleted || !slices.Equal(r.LeftOut, []api.LeftOut{{Reason: "underway", Count: 2}}) {
+	if r.State != api.RequestCompleted || !slices.Equal(r.Skipped, []api.SkipCount{{Reason: "in-progress", Count: 2}}) {
 		t.Errorf("while another request sends the same mail: %+v", r)
 	}
 	ok := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1}
@@ -145,7 +145,7 @@ func TestRequests(t *testing.T) {
 	again := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1"})
 	advance(b, 3)
 	r = get[api.OneRequest](t, c, "/v1/requests/"+again.ID)
-	if !slices.Equal(r.LeftOut, []api.LeftOut{{Reason: "already", Count: 2}}) || r.Matched != 4 || r.Sent != 2 {
+	if !slices.Equal(r.Skipped, []api.SkipCount{{Reason: "already-sent", Count: 2}}) || r.Matched != 4 || r.Sent != 2 {
 		t.Errorf("repeated: %+v", r)
 	}
 }
@@ -336,11 +336,11 @@ func TestRequestExplainsWhyNothingMatches(t *testing.T) {
 	}{
 		{api.CreateResubmitRequest{Recipients: []string{"dan@example.test"}}, "because this mail bounced", true},
 		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}, Start: at(b.Now)}, "has matching mail outside it", true},
-		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}, Returned: true}, "nothing matches in the Safety Net", true},
+		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}, Bounced: true}, "nothing matches in the Safety Net", true},
 		{api.CreateResubmitRequest{Recipients: []string{"typo@example.test"}}, "nothing matches in the Safety Net", true},
 		{api.CreateResubmitRequest{Database: "DB1"}, "is not included", false},
 		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}}, "appear twice", false},
-		{api.CreateResubmitRequest{Recipients: []string{"dan@example.test"}, Returned: true}, "", false},
+		{api.CreateResubmitRequest{Recipients: []string{"dan@example.test"}, Bounced: true}, "", false},
 	} {
 		var added api.AddedRequest
 		for _, row.order.DryRun = range []bool{true, false} {

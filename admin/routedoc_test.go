@@ -35,7 +35,7 @@ var routeDocs = map[string]routeDoc{
 		summary: "Apply an operation, such as retry or remove, to messages",
 		query:   api.FilterNames,
 	},
-	"GET /v1/track": {
+	"GET /v1/tracking/events": {
 		summary: "Show the history of a message, its resubmissions, or all messages with a given Message-ID",
 		query:   withLimit("id", "message_id"),
 	},
@@ -89,10 +89,10 @@ var routeDocs = map[string]routeDoc{
 		summary: "Resolve addresses to their destinations",
 		query:   withLimit("address"),
 	},
-	"POST /v1/recipients/forget": {summary: "Remove addresses from the recipient verification cache"},
-	"GET /v1/directory":          {summary: "Export the directory and database definitions"},
-	"POST /v1/directory":         {summary: "Add, update or remove directory entries"},
-	"POST /v1/import":            {summary: "Import the directory and database definitions"},
+	"POST /v1/recipients/flush-cache": {summary: "Remove addresses from the recipient verification cache"},
+	"GET /v1/directory":               {summary: "Export the directory and database definitions"},
+	"POST /v1/directory":              {summary: "Add, update or remove directory entries"},
+	"POST /v1/import":                 {summary: "Import the directory and database definitions"},
 	"GET /v1/databases": {
 		summary: "List mailbox databases",
 		query:   withLimit(),

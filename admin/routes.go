@@ -19,9 +19,9 @@ var routes = []route{
 	showRoute("GET /v1/messages/{id}", showMessage),
 	{pattern: "GET /v1/messages/{id}/content", mediaType: "message/rfc822", handler: serveContent},
 	changeRoute("POST /v1/messages/{op}", planMessages, api.MessageVerbs...),
-	// /v1/track gives the history of specific messages, while /v1/tracking
-	// searches the long-term tracking records.
-	listRoute("GET /v1/track", listMessageEvents),
+	// /v1/tracking/events gives the history of specific messages, while
+	// /v1/tracking searches the long-term tracking records.
+	listRoute("GET /v1/tracking/events", listMessageEvents),
 	showRoute("GET /v1/tracking", searchTracking),
 	listRoute("GET /v1/queues", listQueues),
 	listRoute("GET /v1/queues/summary", summarizeQueues),
@@ -41,7 +41,7 @@ var routes = []route{
 	listRoute("GET /v1/next-hops", listObjects((*tables.View).NextHops)),
 	showRoute("GET /v1/next-hops/{name}", showObject("next hop", (*tables.View).NextHop)),
 	listRoute("GET /v1/resolve", resolveAddresses),
-	changeRoute("POST /v1/recipients/forget", planCacheFlush),
+	changeRoute("POST /v1/recipients/flush-cache", planCacheFlush),
 	showRoute("GET /v1/directory", exportDirectory),
 	changeRoute("POST /v1/directory", planDirectory),
 	actionRoute("POST /v1/import", importDirectory),

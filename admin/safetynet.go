@@ -74,8 +74,8 @@ func addDelivery(usage *api.DiskUsage, r tables.HeldRecipient, size int64, now m
 	if r.Done > now.Add(-growthWindow) {
 		usage.HourBytes += size
 	}
-	if r.State == tables.Undelivered { // a failed resubmission, kept so that later requests can find it
-		usage.Undelivered++
+	if r.State == tables.ResubmitFailed { // a failed resubmission, kept so that later requests can find it
+		usage.ResubmitFailed++
 	}
 	if usage.Oldest == 0 || r.Done < usage.Oldest {
 		usage.Oldest = r.Done

@@ -20,7 +20,7 @@ import (
 // The file also rejects requests that a witness must not serve.
 
 // checkRedundancy requires confirmation if removing a member would leave any
-// mail on fewer than two disks. If the member is compromised (req.Stolen),
+// mail on fewer than two disks. If the member is compromised,
 // removing it is urgent, so we only warn. A member is normally drained before
 // it's removed, but req.Now removes it immediately.
 func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
@@ -38,7 +38,7 @@ func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) erro
 		text = "without " + removed.Name + ", some mail may be LOST because no other member is known to have it"
 	}
 
-	if !req.Stolen && !p.isConfirmed(req.Consent, removed.Name) {
+	if !req.Compromised && !p.isConfirmed(req.Confirm, removed.Name) {
 		return api.Forbiddenf(
 			"%s. First start any members that are down, or add one to the shard, and wait for them to fetch the mail. If %s has failed, "+
 				"replace it instead. To remove a whole shard, drain its members and wait for its mail to expire. To accept the risk, "+
@@ -78,17 +78,17 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 		return nil
 	}
 
-	// Some mail isn't known to be on any other member, so ask them. Unstored
+	// Some mail isn't known to be on any other member, so ask them. MissingContent
 	// fails if one of them doesn't respond.
 	var err error
-	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
+	t.MissingContent, err = c.Contents.MissingContent(c.ctx, m.ID)
 	// While a scrub is pending, we can't be sure that the member has what it
 	// claims.
 	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
 	switch {
-	case len(t.Unstored) > 0:
+	case len(t.MissingContent) > 0:
 		t.Warning = fmt.Sprintf("no other member has the content of %s, including %s",
-			english.Plural(len(t.Unstored), "message", ""), t.Unstored[0].ID)
+			english.Plural(len(t.MissingContent), "message", ""), t.MissingContent[0].ID)
 	case err != nil:
 		t.Warning = fmt.Sprintf("cannot determine whether other members have all of %s's mail (%v)", m.Name, err)
 	case slices.ContainsFunc(c.view.Settings().Members, isChecking):
@@ -98,7 +98,7 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	}
 
 	t.Warning += fmt.Sprintf(". Do not erase %s's disk. Start that member, or salvage the mail in its data directory", m.Name)
-	if c.isConfirmed(req.Consent, m.Name) {
+	if c.isConfirmed(req.Confirm, m.Name) {
 		return nil
 	}
 	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To create the token anyway, use %s",

@@ -37,13 +37,13 @@ func TestRemovalThatLeavesMailOnOneDiskNeedsConfirmation(t *testing.T) {
 		want         string // substring of the error or a warning; if empty, the removal must succeed
 	}{
 		{name: "one of two", shape: pair, member: "m2", want: refusal},
-		{name: "with consent", shape: pair, member: "m2", order: api.MemberRequest{Consent: "m2"}, want: warning},
+		{name: "with consent", shape: pair, member: "m2", order: api.MemberRequest{Confirm: "m2"}, want: warning},
 		{name: "at once", shape: pair, member: "m2", order: api.MemberRequest{Now: true}, want: refusal},
-		{name: "stolen", shape: pair, member: "m2", order: api.MemberRequest{Stolen: true}, want: warning},
+		{name: "stolen", shape: pair, member: "m2", order: api.MemberRequest{Compromised: true}, want: warning},
 		{name: "dead", shape: pair, member: "m2", do: func(b *admintest.Boundary) { b.Fail(2) }, want: refusal},
 		{name: "after a third has joined", shape: pair, member: "m2", do: addThird},
 		{name: "before the third has the mail", shape: pair, member: "m2", order: api.MemberRequest{Now: true}, do: addThird, want: refusal},
-		{name: "the last disk", shape: twoPairs, member: "m2", order: api.MemberRequest{Now: true, Consent: "m2"}, want: "may be LOST",
+		{name: "the last disk", shape: twoPairs, member: "m2", order: api.MemberRequest{Now: true, Confirm: "m2"}, want: "may be LOST",
 			do: func(b *admintest.Boundary) { b.Must(command.KindMemberRemove, command.MemberRemove{Member: 1}) }},
 		{name: "the witness", shape: pair, member: "w1"},
 		{name: "one of three", shape: []int{1, 1, 1}, member: "m2"},
@@ -98,7 +98,7 @@ func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
 func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 	lackMessage := func(b *admintest.Boundary, id mail.ID) {
 		b.Member.Refill.Missing = 1
-		b.UnstoredMessages = []api.Unstored{{ID: id}}
+		b.MissingContentMessages = []api.MissingContent{{ID: id}}
 	}
 	for name, tt := range map[string]struct {
 		do                  func(*admintest.Boundary, mail.ID)
@@ -109,8 +109,8 @@ func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 		"m1 fetches from another disk": {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Refill.Missing = 1 }},
 		"m1 checks after damage":       {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Scrub.Urgent = true }, isRefused: true},
 		"m1 lacks a message":           {do: lackMessage, isRefused: true},
-		"consent for another member":   {do: lackMessage, order: api.TokenRequest{Consent: "m1"}, isRefused: true},
-		"consent":                      {do: lackMessage, order: api.TokenRequest{Consent: "m2"}, isWarned: true},
+		"consent for another member":   {do: lackMessage, order: api.TokenRequest{Confirm: "m1"}, isRefused: true},
+		"consent":                      {do: lackMessage, order: api.TokenRequest{Confirm: "m2"}, isWarned: true},
 		"dry run":                      {do: lackMessage, order: api.TokenRequest{ChangeRequest: api.ChangeRequest{DryRun: true}}, isWarned: true},
 	} {
 		t.Run(name, func(t *testing.T) {

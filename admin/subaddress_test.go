@@ -61,7 +61,7 @@ func TestRecipientIncludesSubaddressesOfTheSameMailbox(t *testing.T) {
 					t.Errorf("resubmits %d messages, want %d (helpdesk: %t)", n, tt.want, isHelpdesk)
 				}
 			}
-			for _, filter := range []string{"recipient", "address", "words"} {
+			for _, filter := range []string{"recipient", "address", "search"} {
 				if n := len(get[api.List[api.Message]](t, c, "/v1/messages", "state", "all", filter, anna).Items); n != tt.want {
 					t.Errorf("filter %s lists %d messages, want %d", filter, n, tt.want)
 				}

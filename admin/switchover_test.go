@@ -26,7 +26,7 @@ func newPair(t *testing.T) (*admintest.Boundary, *api.Client) {
 	addCopy(b, tables.Copy{Name: "b"})
 	b.SetHealth("DB1", "a", true)
 	b.SetHealth("DB1", "b", true)
-	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), RunState: api.RunState{Prepares: true}})
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), RunState: api.RunState{SupportsSwitchover: true}})
 	return b, c
 }
 
@@ -44,7 +44,7 @@ func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan
 	go func() { result <- c.Post(t.Context(), path, nil, order, new(any)) }()
 	for rolesOf(t, c).Switchover == 0 {
 		if deadline := rolesOf(t, c).CatchUp; deadline != 0 {
-			post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: api.RunState{Prepares: true, CatchUp: deadline}})
+			post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: api.RunState{SupportsSwitchover: true, CatchUp: deadline}})
 		}
 		select {
 		case err := <-result:
@@ -59,7 +59,7 @@ func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan
 // with the given failures, and returns the result.
 func switchWithService(t *testing.T, c *api.Client, path string, order any, failed ...api.FailedMailbox) error {
 	result := startSwitchover(t, c, path, order)
-	run := api.RunState{Prepares: true, Switchover: rolesOf(t, c).Switchover}
+	run := api.RunState{SupportsSwitchover: true, Switchover: rolesOf(t, c).Switchover}
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Failed: failed, RunState: run})
 	return <-result
 }
@@ -101,7 +101,7 @@ func TestFailedCatchUpLeavesCopyOpen(t *testing.T) {
 		t.Error("users were locked out during the catch-up")
 	}
 
-	run := api.RunState{Prepares: true, CatchUp: rolesOf(t, c).CatchUp}
+	run := api.RunState{SupportsSwitchover: true, CatchUp: rolesOf(t, c).CatchUp}
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Failed: []api.FailedMailbox{{Mailbox: "anna"}}, RunState: run})
 	if err := <-result; err == nil || !strings.Contains(err.Error(), "anna") {
 		t.Errorf("got %v, want a problem that names the mailbox", err)
@@ -141,7 +141,7 @@ func TestOutdatedActivationLeavesCopyOpen(t *testing.T) {
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: copies})
 	b.SetHealth("DB2", "a", true)
 	b.SetHealth("DB2", "b", true)
-	run := api.RunState{Prepares: true}
+	run := api.RunState{SupportsSwitchover: true}
 	post[api.Change](t, c, "/v1/databases/DB2/report", nil, api.CopyReport{DataThrough: at(b.Now), RunState: run})
 	b.Pass(forcedTimeout)
 	result := startSwitchover(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostRequest{})

@@ -25,7 +25,7 @@ func searchTracking(c *call) (found api.Tracked, err error) {
 	found, err = c.Tracking(c.ctx, q)
 	// Tell the client if its free-text search couldn't cover subjects because
 	// they aren't recorded.
-	found.NoSubjects = q.Words != "" && !c.view.Params().TrackingSubjects
+	found.NoSubjects = q.Search != "" && !c.view.Params().TrackingSubjects
 	if found.Items == nil {
 		found.Items = []api.Message{} // encode as [] rather than null
 	}
@@ -60,7 +60,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 	f.Limit = cmp.Or(f.Limit, defaultTrackingLimit)
 	// Convert relative times to absolute ones, so that every member and every
 	// page of results uses the same time range. Unset times stay unset.
-	f.Newer, f.Older = api.MomentAt(f.Newer.Resolve(c.now)), api.MomentAt(f.Older.Resolve(c.now))
+	f.NewerThan, f.OlderThan = api.MomentAt(f.NewerThan.Resolve(c.now)), api.MomentAt(f.OlderThan.Resolve(c.now))
 	// Build a selection only to validate the filter.
 	_, err = view.NewTrackingSelection(c.view, f)
 	return f, err

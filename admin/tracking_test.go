@@ -24,7 +24,7 @@ func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	}
 	b.AcceptSamples()
 	c := clientOf(t, s)
-	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) != 1 || events[0].Event != "accepted" {
+	if events := get[api.List[api.Event]](t, c, "/v1/tracking/events", "message_id", "<1@client.test>").Items; len(events) != 1 || events[0].Event != "accepted" {
 		t.Errorf("got %+v, want the expired message's event even though another message has its Message-ID", events)
 	}
 }
@@ -47,7 +47,7 @@ func TestTrackCombinesLiveAndExpiredIDs(t *testing.T) {
 
 	var list api.List[api.Event]
 	q := url.Values{"id": {expired.String(), live.String(), unknown.String(), expiredToo.String()}}
-	if err := clientOf(t, s).Get(t.Context(), "/v1/track", q, &list); err != nil {
+	if err := clientOf(t, s).Get(t.Context(), "/v1/tracking/events", q, &list); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range []mail.ID{live, expired, expiredToo} {
@@ -63,7 +63,7 @@ func TestSearchThatCannotMatchIsRejected(t *testing.T) {
 	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil }
 	c := clientOf(t, s)
 	for query, isValid := range map[string]bool{
-		"client=192.0.2.300": false, "client=2001:db8::1": true, "newer=1d&older=3d": false, "newer=3d&older=1d": true,
+		"client=192.0.2.300": false, "client=2001:db8::1": true, "newer_than=1d&older_than=3d": false, "newer_than=3d&older_than=1d": true,
 		"database=DB9": false, "database=DB1&size=1MB..": true,
 	} {
 		q, _ := url.ParseQuery(query)
@@ -81,14 +81,14 @@ func TestTrackReportsUnreachableMembers(t *testing.T) {
 		return api.Tracked{Unreachable: []string{"m2"}}, nil
 	}
 	c := clientOf(t, s)
-	queued := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>")
+	queued := get[api.List[api.Event]](t, c, "/v1/tracking/events", "message_id", "<1@client.test>")
 	if len(queued.Items) == 0 {
 		t.Error("a message in the queue has no events")
 	}
 	if !slices.Equal(queued.Unreachable, []string{"m2"}) {
 		t.Errorf("got unreachable members %q, want m2", queued.Unreachable)
 	}
-	err := c.Get(t.Context(), "/v1/track", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
+	err := c.Get(t.Context(), "/v1/tracking/events", url.Values{"message_id": {"<expired@example.net>"}}, new(api.List[api.Event]))
 	if err == nil || !strings.Contains(err.Error(), "m2 did not respond") {
 		t.Errorf("an expired message: %v", err)
 	}

@@ -101,7 +101,7 @@ var mishaps = map[string]struct {
 	"canceled":      {cause: func(s *failoverSite) { s.change(ops.Cancel) }, missing: []string{"anna", "ben"}},
 	"deleted": {missing: []string{"anna"}, cause: func(s *failoverSite) {
 		s.run(1, mail.Deferred)
-		post[api.Change](s.t, s.c, "/v1/messages/remove", query("request", "1"), api.MessageRequest{Consent: "test"})
+		post[api.Change](s.t, s.c, "/v1/messages/remove", query("request", "1"), api.MessageRequest{Confirm: "test"})
 	}},
 }
 
@@ -176,9 +176,9 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 
 		t.Run(name+"/purge", func(t *testing.T) {
 			s := afterWeekend(t)
-			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Consent: "test", Retained: "DB1"})
+			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Confirm: "test", Retained: "DB1"})
 			s.expectMessages(1)
-			purged := post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Consent: "test"})
+			purged := post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Confirm: "test"})
 			if !strings.Contains(fmt.Sprint(purged.Warnings), "still missing 1") {
 				t.Errorf("purge returned warnings %q", purged.Warnings)
 			}
@@ -223,7 +223,7 @@ func TestMailRetainedByAnOutageIsShownAndCanBePurged(t *testing.T) {
 		t.Errorf("retained: %+v", got)
 	}
 
-	post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Consent: "test", Retained: "db1"})
+	post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Confirm: "test", Retained: "db1"})
 	s.expectMessages(1) // the newer one is within its hold time
 }
 
@@ -303,7 +303,7 @@ func TestRemovedResubmissionCanBePurgedOnceDismissed(t *testing.T) {
 	s.failOver()
 	mishaps["deleted"].cause(s)
 	purge := func() {
-		post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Consent: "test"})
+		post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Confirm: "test"})
 	}
 
 	purge()

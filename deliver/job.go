@@ -36,7 +36,7 @@ type Job struct {
 	TotalRecipients    int // in the whole message, due or not; used to limit the size of report batches
 	PendingDSNs        []PendingDSN
 	NullSender         bool     // has a null (empty) ReversePath, so it never triggers a DSN
-	ToNoticeHop        bool     // one of our own DSNs, routed to the server in the notice-next-hop setting
+	ToNotificationHop  bool     // one of our own DSNs, routed to the server in the notification-next-hop setting
 	SuppressDSN        bool     // set for resubmissions, which never trigger a DSN
 	Faults             int      // consecutive attempts that crashed a member or hit an internal error
 	Origin             mail.ID  // message this one was created from, or zero; see OriginalIDAndTime

@@ -660,7 +660,7 @@ func (s *script) addCompared(c *command.DatabaseChange, a args) {
 	v := s.f.View()
 	defer v.Close()
 	d, _ := v.Database(c.Name)
-	c.Run.Prepares, c.Run.Switchover, c.Compared = true, d.SwitchoverDeadline, &tables.Compared{}
+	c.Run.SupportsSwitchover, c.Run.Switchover, c.Compared = true, d.SwitchoverDeadline, &tables.Compared{}
 
 	for text := range strings.SplitSeq(a.get("compared", ""), ",") {
 		name, age, _ := strings.Cut(text, ":")

@@ -77,7 +77,7 @@ func (s *script) line(m *tables.Message) string {
 	for _, f := range []struct {
 		word string
 		set  bool
-	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.FewHolders}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Suspension != nil && !m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
+	}{{"acked", m.Status == tables.StatusAcknowledged}, {"marked", m.Risks.UnderReplicated}, {"waiting", m.Risks.NoOwner}, {"given-up", m.ContentLost}, {"suspended", m.Suspension != nil && !m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("quarantine=%q", m.Quarantine()), m.Quarantine() != ""}, {"overlay=" + overlay(m), m.Overlay != nil}, {"held", m.Status == tables.StatusPiece},
 		{"expanding", m.Status == tables.StatusExpanding}, {"primary-end=" + clock(m.ShadowHoldStart), m.ShadowHoldStart != 0},
 		{fmt.Sprintf("faults=%d", m.Faults), m.Faults > 0}, {"poison", m.IsSuspended(tables.AsPoison)}, {fmt.Sprintf("owes-expanded=%v", m.PendingExpansionDSNs), len(m.PendingExpansionDSNs) > 0}, {fmt.Sprintf("request=%d", m.Request), m.Request != 0}, {"lost-by=" + name(m.LostPrimary), m.LostPrimary != 0}, {fmt.Sprintf("pinned=%d", m.PinnedForRequest), m.PinnedForRequest != 0},
 		{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard},

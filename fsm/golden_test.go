@@ -82,7 +82,7 @@ var golden = map[command.Kind]struct {
 		{Database: "DB1", Copy: "b", Addr: "lmtp://other:24", Text: "no answer"}}}},
 	command.KindServer: {"server", command.ServerReport{Database: "DB1", Copy: "a", Member: m2, Report: tables.ServerReport{
 		Findings: []tables.Finding{{Kind: tables.FindingPostfixDown, Detail: "port 25"}}, Users: tables.UsersFailed, UsersError: "no database",
-		DiskFree: 5, DiskTotal: 9, Queued: 3, HasPostfix: true, Uncopied: 2, IsMirrorOff: true,
+		DiskFree: 5, DiskTotal: 9, Queued: 3, HasPostfix: true, Unmirrored: 2, IsMirrorOff: true,
 		Comparison: &tables.Comparison{At: begin, Count: 2, First: []string{"user a"}}}}},
 	command.KindRequestAdd: {"request-add", command.RequestAdd{Database: "DB1", Recipients: []string{"a@example.test"},
 		Sender: "<>", MessageID: "<1@example.org>", Start: begin, End: begin.Add(time.Hour), ResubmitTo: "b@example.test",

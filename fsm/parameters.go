@@ -49,7 +49,7 @@ func setParameters(t *tables.Tx, c command.Configure) command.Result {
 	// Only p has changed so far, so the state still has the old values.
 	was := t.Params()
 	recordOldParams(t, was, p)
-	if was.NoticeNextHop != p.NoticeNextHop {
+	if was.NotificationNextHop != p.NotificationNextHop {
 		t.DirectoryChanged = true // this is the route for bounces and other DSNs, so reroute any that are queued
 	}
 	for _, name := range names {

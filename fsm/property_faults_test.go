@@ -140,7 +140,7 @@ func (w *model) age() {
 
 // reportRun sends c as the replication service's report on one copy of DB1.
 func (w *model) reportRun(c command.DatabaseChange) {
-	c.Op, c.Name, c.Run.Prepares = ops.Report, "DB1", true
+	c.Op, c.Name, c.Run.SupportsSwitchover = ops.Report, "DB1", true
 	w.must(command.KindDatabase, c)
 	if c.Copies[0].DataThrough != 0 {
 		w.lastReport[c.Copies[0].Name] = c

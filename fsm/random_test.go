@@ -598,7 +598,7 @@ func (w *world) checkPromises() {
 		for i := range m.Recipients {
 			k, now := fmt.Sprint(m.ID, i), m.Recipients[i].State.String()
 			switch was := w.settled[k]; was {
-			case "", "pending", "failed", "expired", "deleted", "undelivered", "redirected", now: // only delivered is final
+			case "", "pending", "failed", "expired", "deleted", "resubmit-failed", "redirected", now: // only delivered is final
 			default:
 				w.t.Fatalf("entry %d: %s recipient %d changed from %s to %s", len(w.log), m.ID, i, was, now)
 			}
@@ -645,7 +645,7 @@ func (w *world) checkRecipients(old, m *tables.Message) {
 			if !m.Active() {
 				w.t.Fatalf("entry %d: %s finished without recipient %d", len(w.log), m.ID, i)
 			}
-		case tables.Failed, tables.Expired, tables.Undelivered:
+		case tables.Failed, tables.Expired, tables.ResubmitFailed:
 			if r.Reply == nil || r.Done == 0 {
 				w.t.Fatalf("entry %d: %s has no record of the failure of %+v", len(w.log), m.ID, r)
 			}

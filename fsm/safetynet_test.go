@@ -484,7 +484,7 @@ var sentences = []struct {
 		n.at("11:00")
 		id := n.activate("b", "10:00")
 		n.run("resubmit "+id, "resubmit "+id, "report m1 A-again1 0=failed@b/2 dsn=D")
-		n.want("dump A-again1", "A-again1: finished=11:00:00 primary=m1 shadow=m2 request=1 of=A\n  0 anna@example.test resubmit/DB1 undelivered at=11:00:00 attempts=1 copy=b/2 (550 failed)")
+		n.want("dump A-again1", "A-again1: finished=11:00:00 primary=m1 shadow=m2 request=1 of=A\n  0 anna@example.test resubmit/DB1 resubmit-failed at=11:00:00 attempts=1 copy=b/2 (550 failed)")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m2 acked\nA-again1: finished=11:00:00 primary=m1 shadow=m2 request=1 of=A")
 		n.wantState(id, tables.RequestFailures) // only the request's state shows the failure
 	}},

@@ -109,14 +109,14 @@ func TestWipedMailboxesKeepTheSafetyNet(t *testing.T) {
 	}
 	n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
 
-	report(0, tables.RunState{Prepares: true, WipedMailboxes: 1})
-	report(0, tables.RunState{Prepares: true}) // a run that didn't get to the mailboxes
-	report(n.now, tables.RunState{})           // an administrator's report
+	report(0, tables.RunState{SupportsSwitchover: true, WipedMailboxes: 1})
+	report(0, tables.RunState{SupportsSwitchover: true}) // a run that didn't get to the mailboxes
+	report(n.now, tables.RunState{})                     // an administrator's report
 	if !isHeldAfterDays() {
 		t.Error("the message has expired while its mailbox is wiped")
 	}
 
-	report(0, tables.RunState{Prepares: true}, tables.Unreplicated{Copy: "a"})
+	report(0, tables.RunState{SupportsSwitchover: true}, tables.Unreplicated{Copy: "a"})
 	if isHeldAfterDays() {
 		t.Error("the message doesn't expire after the restore")
 	}
@@ -164,7 +164,7 @@ func TestOldReportDoesNotUndoRevert(t *testing.T) {
 		Name:     "DB1",
 		From:     "a",
 		Copies:   []tables.Copy{{Name: "b", DataThrough: lastSync}},
-		Run:      tables.RunState{Prepares: true},
+		Run:      tables.RunState{SupportsSwitchover: true},
 		Failures: 1,
 		Failed:   []tables.FailedMailbox{{Mailbox: tables.AllMailboxes, Error: "connection refused"}},
 	})
@@ -182,7 +182,7 @@ func TestFailedRunDoesNotUndoDamage(t *testing.T) {
 	n.run("database report DB1 b=-1m")
 	report := command.DatabaseChange{Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "b"}}, Failures: 1}
 	report.Failed = []tables.FailedMailbox{{Mailbox: tables.AllMailboxes, Error: "cannot connect"}}
-	report.Run = tables.RunState{Prepares: true, Damage: tables.Emptied}
+	report.Run = tables.RunState{SupportsSwitchover: true, Damage: tables.Emptied}
 	n.must(command.KindDatabase, report)
 	report.Run.Damage, report.Copies[0].DataThrough = tables.Undamaged, n.now
 	n.must(command.KindDatabase, report)

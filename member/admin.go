@@ -145,18 +145,18 @@ func (m *Member) scheduleHashComparisons(ctx context.Context) {
 	s.Run(ctx)
 }
 
-// Unstored returns the messages that would be lost by removing the given
+// MissingContent returns the messages that would be lost by removing the given
 // member, because no other member has their content.
-func (h adminHost) Unstored(ctx context.Context, without mail.MemberID) ([]api.Unstored, error) {
+func (h adminHost) MissingContent(ctx context.Context, without mail.MemberID) ([]api.MissingContent, error) {
 	ctx, cancel := h.WithCommitTimeout(ctx)
 	defer cancel()
-	ids, err := h.repair.FindUnstored(ctx, without)
+	ids, err := h.repair.FindMissingContent(ctx, without)
 	v := h.fsm.View()
 	defer v.Close()
-	list := make([]api.Unstored, 0, len(ids))
+	list := make([]api.MissingContent, 0, len(ids))
 	for _, id := range ids {
 		if m, ok := v.Message(id); ok {
-			list = append(list, recovery.UnstoredOf(m))
+			list = append(list, recovery.MissingContentOf(m))
 		}
 	}
 	return list, err

@@ -79,7 +79,7 @@ func TestBackup(t *testing.T) {
 
 	i := h.configure()
 	r, err := recovery.Restore(h.configs[i], bytes.NewReader(saved), recovery.RestoreRequest{Name: "second", By: "op", Reason: "fire"}, quiet)
-	if err != nil || r.Unstored != 0 || r.Counts.Active < 20 || r.Counts.InSafetyNet != 12 || r.Name != "second" || r.Boundary == r.Backup.Boundary {
+	if err != nil || r.MissingContent != 0 || r.Counts.Active < 20 || r.Counts.InSafetyNet != 12 || r.Name != "second" || r.Boundary == r.Backup.Boundary {
 		t.Fatalf("%v, %+v", err, r)
 	}
 	h.start(i)
@@ -228,7 +228,7 @@ func TestBackupWithoutContent(t *testing.T) {
 	}
 	c := h.configs[h.configure()]
 	r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreRequest{}, quiet)
-	if err != nil || r.Unstored != 9 {
+	if err != nil || r.MissingContent != 9 {
 		t.Fatalf("%+v, %v", r, err)
 	}
 	if _, voters, lost := generationOf(t, c); voters != 1 || lost != 9 {

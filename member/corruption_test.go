@@ -92,7 +92,7 @@ func TestCorruptContentIsRepaired(t *testing.T) {
 	h := newTestBoundary(t, 3, func(c *config.Config) { c.Content.ScrubRate = "0" }) // a scrub would start a new segment
 	h.send(40)
 	h.stop(1)
-	h.configs[1].Content = config.Content{ScrubRate: "1GiB", ScrubEvery: "100ms"}
+	h.configs[1].Content = config.Content{ScrubRate: "1GiB", ScrubInterval: "100ms"}
 	if err := h.configs[1].Complete(); err != nil {
 		t.Fatal(err)
 	}

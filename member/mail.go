@@ -150,7 +150,7 @@ func (m *Member) newTransport() *remote.Transport {
 	own := &mx.OwnHosts{IsOwnName: m.isOwnName}
 	m.resolver = &mx.Resolver{Servers: c.Resolvers, File: "/etc/resolv.conf", IsSelf: own.Contains}
 	return &remote.Transport{
-		Host:         cmp.Or(c.Hello, m.cfg.Hostname),
+		Host:         cmp.Or(c.HELOName, m.cfg.Hostname),
 		Source:       c.Sources,
 		MaxMessages:  c.MaxMessages,
 		MaxHostConns: c.MaxConnectionsPerHost,
@@ -164,7 +164,7 @@ func (m *Member) newTransport() *remote.Transport {
 // isOwnName reports whether host refers to this member or any other non-witness
 // member. Sending mail to an MX host with such a name would cause a loop.
 func (m *Member) isOwnName(host string) bool {
-	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMemberHost(host)
+	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.HELOName) || m.isMemberHost(host)
 }
 
 // openMilters sets m.milters and starts their health checks. On error,

@@ -119,7 +119,7 @@ func (h *testBoundary) configure(tune ...func(*config.Config)) int {
 // join adds a configured member to the cluster and starts it.
 func (h *testBoundary) join(i int) {
 	h.t.Helper()
-	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -418,7 +418,7 @@ func TestFailedStart(t *testing.T) {
 // token, even though the cluster has already added the member.
 func TestJoinCanBeRetried(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -463,7 +463,7 @@ func TestJoinCanBeRetried(t *testing.T) {
 
 func TestJoinCanBeRetriedAfterStoringKey(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Uses: 1, Lifetime: mail.DurationOf(time.Hour)})
+	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", MaxUses: 1, TTL: mail.DurationOf(time.Hour)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -494,7 +494,7 @@ func TestJoinCanBeRetriedAfterStoringKey(t *testing.T) {
 func TestJoinWithoutValidTokenWritesNothing(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	m := h.members[0]
-	text, textErr := m.NewToken(h.ctx, api.TokenRequest{Role: "reader", Uses: 1, Lifetime: mail.DurationOf(time.Hour)})
+	text, textErr := m.NewToken(h.ctx, api.TokenRequest{Role: "reader", MaxUses: 1, TTL: mail.DurationOf(time.Hour)})
 	spent, spentErr := pki.ParseToken(text)
 	madeUp, madeUpErr := pki.NewToken(spent.Pin(), rand.Reader)
 	_, csr, csrErr := pki.NewRequest()
@@ -528,7 +528,7 @@ func TestJoinWithoutValidTokenWritesNothing(t *testing.T) {
 // it belongs to must not be replaced, because it may still be intact.
 func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 	h := newTestBoundary(t, 3)
-	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: "m1", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: "m1", MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -27,7 +27,7 @@ func TestMemberListsMissingContent(t *testing.T) {
 		asked = append(asked, c.ID)
 	}
 	v.Close()
-	missing, err := repair.UnstoredMethod.Call(h.ctx, m.caller, h.members[1].id.ID.Contact(h.members[1].id.Addr), asked)
+	missing, err := repair.MissingContentMethod.Call(h.ctx, m.caller, h.members[1].id.ID.Contact(h.members[1].id.Addr), asked)
 	if err != nil || len(asked) < 2 || !slices.Equal(missing, []mail.ContentID{unknown}) {
 		t.Errorf("%v of %v are missing (%v), want only the first one", missing, asked, err)
 	}

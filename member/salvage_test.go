@@ -23,11 +23,11 @@ import (
 )
 
 // Behind Postfix, the default route points to Dovecot, so a salvaged bounce
-// must still use notice-next-hop.
+// must still use notification-next-hop.
 func TestSalvagedBounceUsesNoticeNextHop(t *testing.T) {
 	h := newLoneMember(t)
 	hop := "smtp://" + freeAddr(t) // Postfix is down
-	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"notice-next-hop": hop}})
+	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"notification-next-hop": hop}})
 	h.propose(command.KindDirectory, command.Directory{
 		Domains: []directory.Domain{{Name: directory.DefaultRoute, Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}},
 	})

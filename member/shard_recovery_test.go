@@ -98,8 +98,8 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if len(r.Unstored) != 0 {
-				t.Errorf("%d messages were marked as lost", len(r.Unstored))
+			if len(r.MissingContent) != 0 {
+				t.Errorf("%d messages were marked as lost", len(r.MissingContent))
 			}
 			if r.Elsewhere == 0 {
 				t.Error("report doesn't count any mail stored on other members")
@@ -247,8 +247,8 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	if !r.Backup.WithoutSafetyNet || r.Counts.InSafetyNet != 0 {
 		t.Errorf("backup claims to include the Safety Net: %+v", r)
 	}
-	if r.Unstored != 0 {
-		t.Errorf("the content of %d messages is missing", r.Unstored)
+	if r.MissingContent != 0 {
+		t.Errorf("the content of %d messages is missing", r.MissingContent)
 	}
 	h.start(i)
 	h.until("the member leads", h.members[i].node.Lease().Valid)
@@ -330,7 +330,7 @@ func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 // removeSecond does the equivalent of "mailraft boundary remove m2 --confirm m2".
 func (h *testBoundary) removeSecond() {
 	remove := func(consent string) error {
-		order := api.MemberRequest{Consent: consent}
+		order := api.MemberRequest{Confirm: consent}
 		return api.NewClient(h.any().cfg.Socket).Post(h.ctx, "/v1/members/m2/remove", nil, order, new(api.Change))
 	}
 	if remove("") == nil {

@@ -53,7 +53,7 @@ func (s *script) milters(text string) []*milter.Filter {
 			case "steps":
 				steps, err = strconv.ParseUint(value, 0, 32)
 			case "away":
-				err = cfg.WhenAway.UnmarshalText([]byte(value))
+				err = cfg.DefaultAction.UnmarshalText([]byte(value))
 			case "size":
 				cfg.MaxSize, err = strconv.ParseInt(value, 10, 64)
 			case "timeout":

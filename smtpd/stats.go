@@ -31,7 +31,7 @@ type Counts struct {
 	Discarded   int64   // messages that got a 250 reply but were discarded by a milter
 	Bytes       int64   // total size of accepted messages
 	Rejections  map[Rejection]int64
-	Auth        map[string]int64 // logins by result: "ok", "denied", "away" (couldn't be checked) or "limited" (throttled)
+	Auth        map[string]int64 // logins by result: "ok", "denied", "unavailable" (couldn't be checked) or "limited" (throttled)
 	ProxyErrors int64            // connections with a missing or invalid PROXY header
 	TLSErrors   int64            // failed TLS handshakes
 	Limited     map[string]int64 // rejections and delays caused by a limit, keyed by setting, such as "recipients-max"
@@ -73,8 +73,8 @@ func (s *stats) increment(counter *int64) {
 const (
 	authOK          = "ok"
 	authDenied      = "denied"
-	authUnavailable = "away"    // the password couldn't be checked
-	authLimited     = "limited" // blocked after too many failures
+	authUnavailable = "unavailable" // the password couldn't be checked
+	authLimited     = "limited"     // blocked after too many failures
 )
 
 func (s *stats) countAuth(result string) {

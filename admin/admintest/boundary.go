@@ -52,10 +52,10 @@ type Boundary struct {
 	Unreachable map[mail.MemberID]mail.Duration // members that Member can't reach, and for how long
 	// Reported is returned by Reports, which copies Member, LeaderView and
 	// Unreachable into Member's own report.
-	Reported         map[mail.MemberID]api.MemberReport
-	Checks           []api.Check
-	Hashes           []api.MemberHash
-	UnstoredMessages []api.Unstored // returned by Unstored
+	Reported               map[mail.MemberID]api.MemberReport
+	Checks                 []api.Check
+	Hashes                 []api.MemberHash
+	MissingContentMessages []api.MissingContent // returned by MissingContent
 	// Content holds the message content that Open returns. Accept doesn't add to it.
 	Content    map[mail.ContentID]string
 	AfterEntry func(*tables.View) // if non-nil, called after Propose applies each entry
@@ -351,8 +351,8 @@ func (b *Boundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser
 	return nopCloser{bytes.NewReader([]byte(s))}, nil
 }
 
-func (b *Boundary) Unstored(context.Context, mail.MemberID) ([]api.Unstored, error) {
-	return b.UnstoredMessages, nil
+func (b *Boundary) MissingContent(context.Context, mail.MemberID) ([]api.MissingContent, error) {
+	return b.MissingContentMessages, nil
 }
 
 func (b *Boundary) Reports(context.Context) api.Reports {
@@ -378,7 +378,7 @@ func (b *Boundary) TransferLeader(_ context.Context, to mail.MemberID) (mail.Mem
 }
 
 func (b *Boundary) NewToken(_ context.Context, o api.TokenRequest) (string, error) {
-	return fmt.Sprintf("token-%s-%d-%s", o.Role, o.Uses, o.Lifetime.Std()), nil
+	return fmt.Sprintf("token-%s-%d-%s", o.Role, o.MaxUses, o.TTL.Std()), nil
 }
 
 func (b *Boundary) StateHash(context.Context) ([]api.MemberHash, error) { return b.Hashes, nil }

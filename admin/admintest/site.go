@@ -37,7 +37,7 @@ func NewSite(t *testing.T) *Boundary {
 // given problems.
 func HealthyServer(faults ...api.FindingKind) api.ServerReport {
 	r := api.ServerReport{Users: api.UsersServed, DiskFree: 80 << 30, DiskTotal: 200 << 30, Queued: 3, HasPostfix: true}
-	r.HasPassedSelfTest = !slices.Contains(faults, api.FindingSelfTest) && !slices.Contains(faults, api.FindingIMAPBroken)
+	r.HasPassedSelfTest = !slices.Contains(faults, api.FindingSelfTestFailed) && !slices.Contains(faults, api.FindingIMAPBroken)
 	// The server's settings match those of the other server.
 	r.MatchesPeer = true
 	for _, kind := range faults {

@@ -27,7 +27,7 @@ type Change struct {
 	Warnings []string     `json:"warnings,omitempty"`
 	// Whether the request must give the cluster name in its consent field,
 	// because the change deletes, bounces or redirects mail.
-	NeedsConsent bool `json:"needs_consent,omitempty"`
+	NeedsConfirmation bool `json:"needs_confirmation,omitempty"`
 }
 
 // ChangeItem is one object that a request changed or skipped.

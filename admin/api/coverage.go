@@ -39,9 +39,9 @@ type DiskUsage struct {
 	Projected int64 `json:"projected_bytes"` // space needed for a full hold time at the current rate
 	// Number of resubmissions that failed permanently. They're retained so that
 	// they can be tried again.
-	Undelivered int       `json:"undelivered"`
-	Oldest      mail.Time `json:"oldest,omitzero"` // time of the earliest delivery
-	Newest      mail.Time `json:"newest,omitzero"` // time of the latest delivery
+	ResubmitFailed int       `json:"resubmit_failed"`
+	Oldest         mail.Time `json:"oldest,omitzero"` // time of the earliest delivery
+	Newest         mail.Time `json:"newest,omitzero"` // time of the latest delivery
 }
 
 // CoverageHour totals the deliveries made in one hour.
@@ -67,7 +67,7 @@ type MissingMail struct {
 // string.
 type PurgeRequest struct {
 	ChangeRequest
-	Consent string `json:"consent,omitempty"` // cluster name, to confirm that the mail can no longer be resubmitted
+	Confirm string `json:"confirm,omitempty"` // cluster name, to confirm that the mail can no longer be resubmitted
 	// A database name. Mail is retained past its hold time while its database
 	// is down or suspended. If this is set, the purge is limited to messages
 	// that would have expired but for this database's outage.
@@ -76,4 +76,4 @@ type PurgeRequest struct {
 
 // PurgeFilterNames lists the filters that a purge accepts. A purge must specify
 // "client", "sender" or [PurgeRequest.Retained].
-var PurgeFilterNames = []string{"client", "sender", "newer", "older", "size"}
+var PurgeFilterNames = []string{"client", "sender", "newer_than", "older_than", "size"}

@@ -38,7 +38,7 @@ type Database struct {
 	// The copy that users will return to after being moved away temporarily,
 	// for example while its server reboots. Omitted if it's already the active
 	// copy.
-	Designated string `json:"designated,omitempty"`
+	FailbackCopy string `json:"failback_copy,omitempty"`
 
 	TestMailbox string `json:"test_mailbox,omitempty"` // receives a test message if a copy seems unable to store mail
 
@@ -114,7 +114,7 @@ type CopyHealth struct {
 	LastHealthy mail.Time `json:"last_healthy,omitzero"` // when the copy was last healthy, to within a minute
 	Error       string    `json:"error,omitempty"`
 
-	Unwritable bool `json:"stores_nothing,omitempty"` // the copy responds, but can't store a test message
+	Unwritable bool `json:"unwritable,omitempty"` // the copy responds, but can't store a test message
 }
 
 // Suspicion is the leader's report of an active copy that may be unable to
@@ -250,11 +250,11 @@ type Activation struct {
 	End         mail.Time `json:"end"`               // mail delivered before this time is resubmitted
 	Request     string    `json:"request,omitempty"` // resubmit request ID; omitted for a dry run
 	// Whether the copy was already active, because a reboot had moved users to
-	// it. If so, the request only makes it the designated copy, so that users
-	// stay there, and nothing is resubmitted.
-	IsDesignation bool     `json:"designation,omitempty"`
-	Plan          *Plan    `json:"plan,omitempty"` // expected result of the resubmit request; only for a dry run
-	Warnings      []string `json:"warnings,omitempty"`
+	// it. If so, the request only cancels the failback, so that users stay
+	// there, and nothing is resubmitted.
+	CancelsFailback bool     `json:"cancels_failback,omitempty"`
+	Plan            *Plan    `json:"plan,omitempty"` // expected result of the resubmit request; only for a dry run
+	Warnings        []string `json:"warnings,omitempty"`
 }
 
 // CopyReport is the body of POST /v1/databases/{name}/report. A mailbox
@@ -395,5 +395,5 @@ type DatabaseRequest struct {
 	TestMailbox *string `json:"test_mailbox,omitempty"`
 	// For copy-remove: the database name, to confirm giving up the mailboxes
 	// that exist only on these copies.
-	Consent string `json:"consent,omitempty"`
+	Confirm string `json:"confirm,omitempty"`
 }

@@ -60,7 +60,7 @@ type RecipientVerification struct {
 	LastTime mail.Time `json:"last_time,omitzero"` // time of the latest reply
 }
 
-// RecipientsRequest is the body of POST /v1/recipients/forget, which clears the
+// RecipientsRequest is the body of POST /v1/recipients/flush-cache, which clears the
 // cached verification results for the given addresses.
 type RecipientsRequest struct {
 	ChangeRequest
@@ -164,9 +164,9 @@ type ImportRequest struct {
 	Prune bool `json:"prune,omitempty"`
 	// The cluster name, to confirm new parameters that would immediately delete
 	// or bounce mail.
-	Consent string `json:"consent,omitempty"`
+	Confirm string `json:"confirm,omitempty"`
 	// Whether the document lists every recipient in its domains. If so, the
-	// first import from this source sets has_list on any relay domains among
+	// first import from this source sets listed_only on any relay domains among
 	// them, which means that the directory lists their recipients, as a backup
 	// MX needs.
 	ListsRecipients bool `json:"lists_recipients,omitempty"`

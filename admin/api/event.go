@@ -68,4 +68,4 @@ var BoundaryEventKinds = []BoundaryEventKind{
 }
 
 // EventFilterNames lists the filters that GET /v1/events accepts.
-var EventFilterNames = []string{"kind", "made_by", "object", "database", "newer", "older", "after", "limit"}
+var EventFilterNames = []string{"kind", "made_by", "object", "database", "newer_than", "older_than", "after", "limit"}

@@ -15,7 +15,7 @@ import (
 )
 
 // Administrators select messages and events with filters such as "sender" and
-// "older". The server and its clients share the definitions and parser in this
+// "older_than". The server and its clients share the definitions and parser in this
 // file, so a filter means the same thing in every command.
 //
 // By default, filters only select active messages.
@@ -25,42 +25,42 @@ import (
 // names the flag's value, as in package flag. Filters that aren't in
 // [FilterNames] apply to events, and are parsed by the server.
 var FilterHelp = map[string]string{
-	"id":           "queue `ID` of a message",
-	"message_id":   "`ID` from the Message-ID header",
-	"address":      "sender or recipient `ADDRESS`, or @DOMAIN; * is a wildcard",
-	"sender":       "sender `ADDRESS`, @DOMAIN, or <> for the null sender; * is a wildcard",
-	"recipient":    "recipient `ADDRESS` or @DOMAIN; * is a wildcard",
-	"user":         "sender's login `NAME`; * is a wildcard",
-	"client":       "client `IP` address; for the queue and Safety Net, also a network or user shown by \"status\"",
-	"subject":      "whole `WORDS` that must all appear in the subject",
-	"words":        "`WORDS` that must all appear in the sender, a recipient, the subject or the upstream Postfix queue ID",
-	"database":     "mailbox database `NAME`",
-	"queue":        "recipient's queue `NAME`, as shown by \"queue list\", or a next hop such as smtp://host:25",
-	"state":        "message or recipient `STATE`, or a comma-separated list",
-	"size":         "size range `MIN..MAX`, such as 1MB.. or ..10KB",
-	"member":       "`NAME` of the primary or shadow server",
-	"request":      "`ID` of the resubmit request that created the message",
-	"reason_match": "`REGEXP` matching a recipient's last reply or error, or the quarantine reason",
-	"newer":        "arrived or occurred at or after `TIME`",
-	"older":        "arrived or occurred before `TIME`",
-	"start":        "delivered to a mailbox at or after `TIME`",
-	"end":          "delivered to a mailbox before `TIME`",
-	"kind":         "event `KIND`, or a comma-separated list",
-	"made_by":      "`NAME` of the administrator who made the change",
-	"object":       "object `NAME`, such as min-voters, m3 or DB1, or an object type, such as parameter",
-	"after":        "occurred after the event with this `INDEX`",
-	"limit":        "at most `N` results",
+	"id":          "queue `ID` of a message",
+	"message_id":  "`ID` from the Message-ID header",
+	"address":     "sender or recipient `ADDRESS`, or @DOMAIN; * is a wildcard",
+	"sender":      "sender `ADDRESS`, @DOMAIN, or <> for the null sender; * is a wildcard",
+	"recipient":   "recipient `ADDRESS` or @DOMAIN; * is a wildcard",
+	"user":        "sender's login `NAME`; * is a wildcard",
+	"client":      "client `IP` address; for the queue and Safety Net, also a network or user shown by \"status\"",
+	"subject":     "whole `WORDS` that must all appear in the subject",
+	"search":      "`WORDS` that must all appear in the sender, a recipient, the subject or the upstream Postfix queue ID",
+	"database":    "mailbox database `NAME`",
+	"queue":       "recipient's queue `NAME`, as shown by \"queue list\", or a next hop such as smtp://host:25",
+	"state":       "message or recipient `STATE`, or a comma-separated list",
+	"size":        "size range `MIN..MAX`, such as 1MB.. or ..10KB",
+	"member":      "`NAME` of the primary or shadow server",
+	"request":     "`ID` of the resubmit request that created the message",
+	"error_match": "`REGEXP` matching a recipient's last reply or error, or the quarantine reason",
+	"newer_than":  "arrived or occurred at or after `TIME`",
+	"older_than":  "arrived or occurred before `TIME`",
+	"start":       "delivered to a mailbox at or after `TIME`",
+	"end":         "delivered to a mailbox before `TIME`",
+	"kind":        "event `KIND`, or a comma-separated list",
+	"made_by":     "`NAME` of the administrator who made the change",
+	"object":      "object `NAME`, such as min-voters, m3 or DB1, or an object type, such as parameter",
+	"after":       "occurred after the event with this `INDEX`",
+	"limit":       "at most `N` results",
 }
 
 // FilterNames lists the filters for messages in the queue, the Safety Net and
 // the tracking records.
 var FilterNames = []string{
-	"id", "address", "sender", "recipient", "user", "client", "message_id", "subject", "words", "database", "queue", "state",
-	"older", "newer", "size", "member", "request", "reason_match", "start", "end", "limit",
+	"id", "address", "sender", "recipient", "user", "client", "message_id", "subject", "search", "database", "queue", "state",
+	"older_than", "newer_than", "size", "member", "request", "error_match", "start", "end", "limit",
 }
 
 // TimeFilters lists the filters that take a [Moment].
-var TimeFilters = []string{"newer", "older", "start", "end"}
+var TimeFilters = []string{"newer_than", "older_than", "start", "end"}
 
 // repeatableFilters lists the filters that may be given more than once.
 var repeatableFilters = []string{"id", "queue", "state"}
@@ -81,25 +81,25 @@ type Filter struct {
 	Client    string `json:"Client"`
 	MessageID string `json:"MessageID"` // including angle brackets
 	Subject   string `json:"Subject"`
-	// Words is a space-separated list of search terms. Each must be a substring
+	// Search is a space-separated list of search terms. Each must be a substring
 	// of the sender, a recipient, the subject or the upstream queue ID. If
 	// IsAddress is true for a term, it must instead match the whole sender,
 	// recipient or Message-ID.
-	Words    string          `json:"Words"`
-	Database string          `json:"Database"`
-	Member   string          `json:"Member"`
-	Queues   []mail.QueueKey `json:"Queues"` // such as "db/DB1"; see QueueRequest for the syntax
-	States   []State         `json:"States"`
-	Newer    Moment          `json:"Newer"` // Newer and Older bound the time of acceptance
-	Older    Moment          `json:"Older"`
-	MinSize  int64           `json:"SizeMin"` // in bytes
-	MaxSize  int64           `json:"SizeMax"` // in bytes; 0 means no limit
-	Reason   string          `json:"Reason"`  // a CompilePattern expression
-	Start    Moment          `json:"Start"`   // Start and End bound the time of a Safety Net delivery
-	End      Moment          `json:"End"`
-	Request  uint64          `json:"Request"`
-	Limit    int             `json:"Limit"` // 0 if not specified
-	Given    bool            `json:"Given"` // whether any filter other than limit was specified
+	Search     string          `json:"Search"`
+	Database   string          `json:"Database"`
+	Member     string          `json:"Member"`
+	Queues     []mail.QueueKey `json:"Queues"` // such as "db/DB1"; see QueueRequest for the syntax
+	States     []State         `json:"States"`
+	NewerThan  Moment          `json:"NewerThan"` // NewerThan and OlderThan bound the time of acceptance
+	OlderThan  Moment          `json:"OlderThan"`
+	MinSize    int64           `json:"SizeMin"`    // in bytes
+	MaxSize    int64           `json:"SizeMax"`    // in bytes; 0 means no limit
+	ErrorMatch string          `json:"ErrorMatch"` // a CompilePattern expression
+	Start      Moment          `json:"Start"`      // Start and End bound the time of a Safety Net delivery
+	End        Moment          `json:"End"`
+	Request    uint64          `json:"Request"`
+	Limit      int             `json:"Limit"` // 0 if not specified
+	Given      bool            `json:"Given"` // whether any filter other than limit was specified
 
 	// Before is the pagination cursor. Only messages with lower IDs match. It's
 	// taken from Tracked.Next on the previous page. A time wouldn't work,
@@ -185,8 +185,8 @@ func (f *Filter) setField(name, text string) (err error) {
 			err = BadRequestf("%q has no searchable words; use letters or digits", text)
 		}
 
-	case "words":
-		f.Words = text
+	case "search":
+		f.Search = text
 		if len(strings.Fields(text)) > maxWords || strings.Count(text, "*") > maxWildcards {
 			err = BadRequestf("a search is limited to %d words and %d wildcards", maxWords, maxWildcards)
 		}
@@ -211,11 +211,11 @@ func (f *Filter) setField(name, text string) (err error) {
 		states, err = ParseChoices([]string{text}, States())
 		f.States = append(f.States, states...)
 
-	case "older":
-		f.Older, err = ParseMoment(text)
+	case "older_than":
+		f.OlderThan, err = ParseMoment(text)
 
-	case "newer":
-		f.Newer, err = ParseMoment(text)
+	case "newer_than":
+		f.NewerThan, err = ParseMoment(text)
 
 	case "size":
 		f.MinSize, f.MaxSize, err = parseSizeRange(text)
@@ -226,8 +226,8 @@ func (f *Filter) setField(name, text string) (err error) {
 			err = BadRequestf("%q is not a resubmit request ID", text)
 		}
 
-	case "reason_match":
-		f.Reason = text
+	case "error_match":
+		f.ErrorMatch = text
 		_, err = CompilePattern(text)
 
 	case "start":
@@ -270,7 +270,7 @@ func (f *Filter) ActiveOnly() bool {
 	if len(f.States) == 0 {
 		return !f.IncludesFinished()
 	}
-	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateFewHolders}
+	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateUnderReplicated}
 	// StateSafetyNet is the only message state that means finished. Most other
 	// states, such as recipient states, can match active and finished messages.
 	mayBeFinished := func(s State) bool {
@@ -296,17 +296,17 @@ func ParseChoices[T ~string](values []string, allowed []T) (chosen []T, err erro
 	return chosen, nil
 }
 
-// ParsePeriod returns the times of the "newer" and "older" filters, resolved
+// ParsePeriod returns the times of the "newer_than" and "older_than" filters, resolved
 // relative to now. A missing filter yields a zero time. It returns an error if
 // a value is invalid or from isn't before until.
 func ParsePeriod(q url.Values, now mail.Time) (from, until mail.Time, err error) {
-	newer, err := ParseMoment(q.Get("newer"))
+	newer, err := ParseMoment(q.Get("newer_than"))
 	if err != nil {
-		return 0, 0, BadRequestf("newer: %v", err)
+		return 0, 0, BadRequestf("newer_than: %v", err)
 	}
-	older, err := ParseMoment(q.Get("older"))
+	older, err := ParseMoment(q.Get("older_than"))
 	if err != nil {
-		return 0, 0, BadRequestf("older: %v", err)
+		return 0, 0, BadRequestf("older_than: %v", err)
 	}
 	return newer.Resolve(now), older.Resolve(now), CheckInterval(newer, older, now)
 }

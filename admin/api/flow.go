@@ -28,11 +28,11 @@ type FlowState string
 const (
 	FlowUp           FlowState = "up"
 	FlowDown         FlowState = "down"
-	FlowStopped      FlowState = "stopped"   // the member is running but not accepting mail
-	FlowSlow         FlowState = "slow"      // the destination is deferring mail
-	FlowSuspended    FlowState = "suspended" // an administrator suspended the queue
-	FlowResubmitting FlowState = "again"     // mail is being resubmitted
-	FlowWaiting      FlowState = "waits"     // waiting for a quorum, or for a planned switch to another database copy
+	FlowStopped      FlowState = "stopped"      // the member is running but not accepting mail
+	FlowSlow         FlowState = "slow"         // the destination is deferring mail
+	FlowSuspended    FlowState = "suspended"    // an administrator suspended the queue
+	FlowResubmitting FlowState = "resubmitting" // mail is being resubmitted
+	FlowWaiting      FlowState = "waiting"      // waiting for a quorum, or for a planned switch to another database copy
 )
 
 // MaxFlowQueues is the maximum number of destinations in a [Flow].

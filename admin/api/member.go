@@ -30,15 +30,15 @@ const (
 	RoleNonVoter MemberRole = "non-voter"
 )
 
-// MemberReach indicates whether a member is connected to any other. It
+// Reachability indicates whether a member is connected to any other. It
 // distinguishes a member that appears down because of a single broken link from
 // one that no one can reach.
-type MemberReach string
+type Reachability string
 
-// Values for [MemberInfo.Reach].
+// Values for [MemberInfo.Reachability].
 const (
-	ReachHeard   MemberReach = "heard"
-	ReachUnheard MemberReach = "unheard" // a majority of the voters responded, and none is connected to it
+	Reachable   Reachability = "reachable"
+	Unreachable Reachability = "unreachable" // a majority of the voters responded, and none is connected to it
 )
 
 // MemberInfo describes a cluster member.
@@ -70,14 +70,14 @@ type MemberInfo struct {
 	// whether any member can reach it: heard if it responded to a status
 	// request or another member is connected to it, otherwise unheard; omitted
 	// if too few voters responded to tell
-	Reach             MemberReach `json:"reach,omitempty"`
-	LastContact       mail.Time   `json:"last_contact,omitzero"`        // when the responding member last heard from it
-	Refusal           *Check      `json:"refusal,omitempty"`            // why the member isn't accepting mail
-	Drained           mail.Time   `json:"drained,omitzero"`             // when a draining member handed over its last message
-	Leaving           bool        `json:"leaving,omitempty"`            // whether the member will be removed once it's drained
-	RemainingMessages int         `json:"remaining_messages,omitempty"` // messages still assigned to a draining or retired member
-	Notices           []string    `json:"notices,omitempty"`            // unusual conditions, such as a rolled-back disk
-	Gap               *Gap        `json:"gap,omitempty"`                // period whose deliveries were lost with the member's disk
+	Reachability      Reachability `json:"reachability,omitempty"`
+	LastContact       mail.Time    `json:"last_contact,omitzero"`        // when the responding member last heard from it
+	Refusal           *Check       `json:"refusal,omitempty"`            // why the member isn't accepting mail
+	Drained           mail.Time    `json:"drained,omitzero"`             // when a draining member handed over its last message
+	Leaving           bool         `json:"leaving,omitempty"`            // whether the member will be removed once it's drained
+	RemainingMessages int          `json:"remaining_messages,omitempty"` // messages still assigned to a draining or retired member
+	Notices           []string     `json:"notices,omitempty"`            // unusual conditions, such as a rolled-back disk
+	Gap               *Gap         `json:"gap,omitempty"`                // period whose deliveries were lost with the member's disk
 	// shared resources that are running short, such as SMTP sessions, and what
 	// mailraft is doing about it
 	Shortages []string `json:"shortages,omitempty"`
@@ -113,11 +113,11 @@ type MemberRequest struct {
 	Dead bool `json:"dead,omitempty"`
 	// For remove: the member name, to confirm that mail will be lost or left on
 	// only one disk.
-	Consent string `json:"consent,omitempty"`
+	Confirm string `json:"confirm,omitempty"`
 	Address string `json:"address,omitempty"` // for set: the new cluster address
 	// For remove: the member's disk was stolen. This implies "now", and also
 	// removes all tokens and all API clients whose role is "client".
-	Stolen bool `json:"stolen,omitempty"`
+	Compromised bool `json:"compromised,omitempty"`
 }
 
 // ClientRequest is the body of POST /v1/clients/{name}/{op}.
@@ -125,7 +125,7 @@ type ClientRequest struct {
 	ChangeRequest
 	// The client's key was stolen. If its role is "client" (full access), all
 	// tokens and all other clients with that role are removed too.
-	Stolen bool `json:"stolen,omitempty"`
+	Compromised bool `json:"compromised,omitempty"`
 }
 
 // LeaderRequest is the body of POST /v1/leader.
@@ -158,37 +158,37 @@ const (
 // TokenRequest is the body of POST /v1/tokens.
 type TokenRequest struct {
 	ChangeRequest
-	Role     TokenRole     `json:"role,omitempty"`     // member (default), client, reader, helpdesk, monitor or mailbox
-	Replace  string        `json:"replace,omitempty"`  // name of a member that is rejoining after losing its disk
-	Uses     int           `json:"uses,omitempty"`     // number of times the token can be used; defaults to 1
-	Lifetime mail.Duration `json:"lifetime,omitempty"` // defaults to 1h
-	Shard    int           `json:"shard,omitempty"`    // new member's shard, from 1; required if there are several
-	Witness  bool          `json:"witness,omitempty"`  // join as a witness, which has no shard
+	Role    TokenRole     `json:"role,omitempty"`     // member (default), client, reader, helpdesk, monitor or mailbox
+	Replace string        `json:"replace,omitempty"`  // name of a member that is rejoining after losing its disk
+	MaxUses int           `json:"max_uses,omitempty"` // number of times the token can be used; defaults to 1
+	TTL     mail.Duration `json:"ttl,omitempty"`      // defaults to 1h
+	Shard   int           `json:"shard,omitempty"`    // new member's shard, from 1; required if there are several
+	Witness bool          `json:"witness,omitempty"`  // join as a witness, which has no shard
 	// The replaced member's name, as confirmation. Required if its disk may
 	// hold the only copy of any mail.
-	Consent string `json:"consent,omitempty"`
+	Confirm string `json:"confirm,omitempty"`
 }
 
 // Token is the response to POST /v1/tokens. The token isn't stored, so it can't
 // be retrieved later.
 type Token struct {
-	Token    string        `json:"token"`
-	Role     TokenRole     `json:"role"`
-	Uses     int           `json:"uses"`
-	Lifetime mail.Duration `json:"lifetime"`
+	Token   string        `json:"token"`
+	Role    TokenRole     `json:"role"`
+	MaxUses int           `json:"max_uses"`
+	TTL     mail.Duration `json:"ttl"`
 	// the responding member's cluster address, which the new host can use to join
-	Address  string     `json:"address,omitempty"`
-	Warning  string     `json:"warning,omitempty"`  // why the replaced member's disk is still needed
-	Unstored []Unstored `json:"unstored,omitempty"` // messages whose content isn't on any other member
+	Address        string           `json:"address,omitempty"`
+	Warning        string           `json:"warning,omitempty"`         // why the replaced member's disk is still needed
+	MissingContent []MissingContent `json:"missing_content,omitempty"` // messages whose content isn't on any other member
 }
 
 // TokenInfo describes a token that is still valid. It doesn't include the token itself.
 type TokenInfo struct {
-	ID    string    `json:"id"`
-	Role  TokenRole `json:"role"`
-	Uses  int       `json:"uses"` // remaining uses
-	Until mail.Time `json:"until"`
-	By    string    `json:"by"` // administrator who created the token
+	ID       string    `json:"id"`
+	Role     TokenRole `json:"role"`
+	UsesLeft int       `json:"uses_left"` // remaining uses
+	Expires  mail.Time `json:"expires"`
+	By       string    `json:"by"` // administrator who created the token
 }
 
 // Hashes is the response to POST /v1/state/hash, which checks that all members
@@ -207,9 +207,9 @@ type MemberHash struct {
 	Error  string `json:"error,omitempty"` // why the hash is unavailable
 }
 
-// Unstored is a message whose content has been lost, or exists only on the
+// MissingContent is a message whose content has been lost, or exists only on the
 // members being removed.
-type Unstored struct {
+type MissingContent struct {
 	ID     mail.ID `json:"id"`
 	Sender string  `json:"sender"`
 	Size   int64   `json:"size"`

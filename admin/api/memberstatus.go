@@ -251,12 +251,12 @@ type Milter struct {
 	Address string `json:"address"`
 	// what to do with mail while the milter is unavailable: tempfail, accept or
 	// quarantine
-	WhenAway    string           `json:"when_away"`
-	Away        bool             `json:"away,omitempty"` // whether the milter is unreachable or failing
-	AwayFor     mail.Duration    `json:"away_for,omitempty"`
-	Error       string           `json:"error,omitempty"`
-	Connections int              `json:"connections"`
-	Verdicts    map[string]int64 `json:"verdicts,omitempty"` // message counts by the milter's verdict, such as accept or reject
+	DefaultAction  string           `json:"default_action"`
+	Unreachable    bool             `json:"unreachable,omitempty"` // whether the milter is unreachable or failing
+	UnreachableFor mail.Duration    `json:"unreachable_for,omitempty"`
+	Error          string           `json:"error,omitempty"`
+	Connections    int              `json:"connections"`
+	Verdicts       map[string]int64 `json:"verdicts,omitempty"` // message counts by the milter's verdict, such as accept or reject
 }
 
 // UnusableDestination is a next hop or database that mail can't be delivered

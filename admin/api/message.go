@@ -34,15 +34,15 @@ type Message struct {
 	FirstRecipient   string `json:"first_recipient,omitempty"`
 	// last reply for an undelivered recipient, or why the message was
 	// quarantined or marked as poison (set aside for causing internal errors)
-	Reason  string  `json:"reason,omitempty"`
-	Origin  mail.ID `json:"origin,omitzero"`   // for a bounce or resubmission, the original message
-	Request string  `json:"request,omitempty"` // ID of the resubmit request that created the message
+	LastError string  `json:"last_error,omitempty"`
+	Origin    mail.ID `json:"origin,omitzero"`   // for a bounce or resubmission, the original message
+	Request   string  `json:"request,omitempty"` // ID of the resubmit request that created the message
 	// if mail for a large group was split into several messages, the message
 	// that this one was split from
-	Parent       mail.ID        `json:"parent,omitzero"`
-	FewHolders   bool           `json:"few_holders,omitempty"`  // whether the content may be stored on fewer members than required
-	Acknowledged bool           `json:"acknowledged,omitempty"` // whether the shadow server knows that the message is finished
-	Detail       *MessageDetail `json:"detail,omitempty"`       // only included for a single message, or with detail=true
+	Parent          mail.ID        `json:"parent,omitzero"`
+	UnderReplicated bool           `json:"under_replicated,omitempty"` // whether the content may be stored on fewer members than required
+	Acknowledged    bool           `json:"acknowledged,omitempty"`     // whether the shadow server knows that the message is finished
+	Detail          *MessageDetail `json:"detail,omitempty"`           // only included for a single message, or with detail=true
 }
 
 // MessageDetail holds the information about a message that lists omit by default.
@@ -102,7 +102,7 @@ type Recipient struct {
 	To         string `json:"redirected_to,omitempty"`      // address and destination that the recipient was redirected to
 	// if the message was resubmitted, this recipient's state in the most recent
 	// resubmission still on record
-	SentAgain State `json:"sent_again,omitempty"`
+	ResubmitState State `json:"resubmit_state,omitempty"`
 }
 
 // Event is an entry in a message's tracking history.
@@ -189,7 +189,7 @@ type MessageRequest struct {
 	Text     string    `json:"text,omitempty"`        // for bounce: an explanation for the sender
 	// The cluster name, to confirm a remove, bounce or redirect that doesn't
 	// list its messages by ID.
-	Consent string `json:"consent,omitempty"`
+	Confirm string `json:"confirm,omitempty"`
 }
 
 // MessageVerbs lists the operations that can be applied to messages. "delete"

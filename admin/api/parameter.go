@@ -20,5 +20,5 @@ type ParameterRequest struct {
 	Preset string            `json:"preset,omitempty"` // "exchange" applies Exchange Server's values
 	// The cluster name, to confirm a change that would immediately delete or
 	// bounce mail.
-	Consent string `json:"consent,omitempty"`
+	Confirm string `json:"confirm,omitempty"`
 }

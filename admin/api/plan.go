@@ -17,7 +17,7 @@ func (p *Plan) Shortcomings() (list []string) {
 		for _, g := range r.Gaps {
 			list = append(list, "gap: "+g.Describe())
 		}
-		if n := r.CountLeftOut(); n > 0 {
+		if n := r.CountSkipped(); n > 0 {
 			list = append(list, english.Plural(n, "delivery", "")+" will be skipped")
 		}
 	}

@@ -18,13 +18,13 @@ import (
 // A request's counts follow its progress:
 //
 //  1. It scans the Safety Net. Matched is the number of deliveries that match
-//     its filter, not counting those still waiting for a member or left out as
-//     "outside".
-//  2. It skips some of those (LeftOut) and creates new messages for the rest.
+//     its filter, not counting those still waiting for a member or skipped as
+//     "external".
+//  2. It skips some of those (Skipped) and creates new messages for the rest.
 //     Sent is the number of recipients of those messages.
 //  3. Each recipient ends up as either Delivered or Failed.
 //  4. Delivered is broken down by whether the mailbox already had the message
-//     (Duplicates), didn't have it (Missing), or might have had it (Unchecked).
+//     (Duplicates), didn't have it (Stored), or might have had it (Unchecked).
 
 // Request describes a resubmit request, which redelivers mail from the Safety
 // Net, for example after a mailbox database fails over. Each delivered message
@@ -46,8 +46,8 @@ type Request struct {
 	CorrelationID string   `json:"correlation_id,omitempty"`
 	// if the request was created by making a database copy active, the number
 	// of that activation
-	Activation uint64 `json:"activation,omitempty"`
-	Again      bool   `json:"again,omitempty"` // deliver messages even if the mailbox already has them
+	Activation      uint64 `json:"activation,omitempty"`
+	AllowDuplicates bool   `json:"allow_duplicates,omitempty"` // deliver messages even if the mailbox already has them
 	// maximum messages per second; omitted if only the cluster-wide
 	// resubmit-rate parameter applies
 	Rate    int       `json:"rate,omitempty"`
@@ -79,9 +79,9 @@ type RequestFilter struct {
 	Recipients []string  `json:"recipients,omitempty"` // matches any of these addresses
 	Sender     string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
 	MessageID  string    `json:"message_id,omitempty"`
-	Start      mail.Time `json:"start,omitzero"`     // delivered at or after this time; omitted if there's no lower bound
-	End        mail.Time `json:"end"`                // delivered before this time
-	Returned   bool      `json:"returned,omitempty"` // select mail that bounced in this period instead of delivered mail
+	Start      mail.Time `json:"start,omitzero"`    // delivered at or after this time; omitted if there's no lower bound
+	End        mail.Time `json:"end"`               // delivered before this time
+	Bounced    bool      `json:"bounced,omitempty"` // select mail that bounced in this period instead of delivered mail
 	// ID of the resubmit request created by a failover; selects the mail that
 	// request failed to restore
 	Unrestored string `json:"unrestored,omitempty"`
@@ -101,7 +101,7 @@ func (f RequestFilter) DescribeIDs() string {
 
 // Verb returns "bounced" or "delivered", depending on which mail the filter selects.
 func (f RequestFilter) Verb() string {
-	if f.Returned {
+	if f.Bounced {
 		return "bounced"
 	}
 	return "delivered"
@@ -114,9 +114,9 @@ type RequestCounts struct {
 	// earliest time at which a matching delivery was originally made
 	First mail.Time `json:"first_delivery,omitzero"`
 	// latest time at which a matching delivery was originally made
-	Last     mail.Time  `json:"last_delivery,omitzero"`
-	ServedBy []ServedBy `json:"served_by,omitempty"`
-	LeftOut  []LeftOut  `json:"left_out,omitempty"` // matching deliveries that were skipped
+	Last     mail.Time   `json:"last_delivery,omitzero"`
+	ServedBy []ServedBy  `json:"served_by,omitempty"`
+	Skipped  []SkipCount `json:"skipped,omitempty"` // matching deliveries that were skipped
 	// the first few addresses that were skipped because they're now aliases;
 	// their former owners may be missing mail
 	Aliases []RequestAlias `json:"aliases,omitempty"`
@@ -125,32 +125,32 @@ type RequestCounts struct {
 
 // Unchecked returns the number of delivered recipients for which it's unknown
 // whether the mailbox already had the message.
-func (t *RequestTotal) Unchecked() int { return t.Delivered - t.Duplicates - t.Missing }
+func (t *RequestTotal) Unchecked() int { return t.Delivered - t.Duplicates - t.Stored }
 
-// CountLeftOut returns the number of matching deliveries that were skipped. It
-// excludes [LeftOutAlready], since the request did send those messages to their
+// CountSkipped returns the number of matching deliveries that were skipped. It
+// excludes [SkipAlreadySent], since the request did send those messages to their
 // mailboxes.
-func (c RequestCounts) CountLeftOut() (n int) {
-	for _, l := range c.LeftOut {
-		if l.Reason != LeftOutAlready {
+func (c RequestCounts) CountSkipped() (n int) {
+	for _, l := range c.Skipped {
+		if l.Reason != SkipAlreadySent {
 			n += l.Count
 		}
 	}
 	return n
 }
 
-// LeftOutReason is the reason why a matching delivery was skipped.
-type LeftOutReason string
+// SkipReason is the reason why a matching delivery was skipped.
+type SkipReason string
 
-// Reasons for skipping a delivery, which are explained at [LeftOut]. For all
-// but LeftOutAlready, the mailbox may be missing the message.
+// Reasons for skipping a delivery, which are explained at [SkipCount]. For all
+// but SkipAlreadySent, the mailbox may be missing the message.
 const (
-	LeftOutAlready  LeftOutReason = "already"
-	LeftOutUnderway LeftOutReason = "underway"
-	LeftOutMoved    LeftOutReason = "moved"
-	LeftOutGone     LeftOutReason = "gone"
-	LeftOutOutside  LeftOutReason = "outside"
-	LeftOutAlias    LeftOutReason = "alias"
+	SkipAlreadySent SkipReason = "already-sent"
+	SkipInProgress  SkipReason = "in-progress"
+	SkipMoved       SkipReason = "moved"
+	SkipRemoved     SkipReason = "removed"
+	SkipExternal    SkipReason = "external"
+	SkipAlias       SkipReason = "alias"
 )
 
 // ServedBy counts the recipients whose mail one member resubmits.
@@ -161,17 +161,17 @@ type ServedBy struct {
 	Count     int    `json:"count"`
 }
 
-// LeftOut counts the matching deliveries that were skipped for one reason. The
+// SkipCount counts the matching deliveries that were skipped for one reason. The
 // reasons are:
-//   - "already": this request has already sent the message to the same mailbox.
-//   - "underway": another request is sending it and will report the result.
+//   - "already-sent": this request has already sent the message to the same mailbox.
+//   - "in-progress": another request is sending it and will report the result.
 //   - "moved": the mailbox has moved to another database.
-//   - "gone": the mailbox has been removed.
-//   - "outside": the address now resolves to an external recipient.
+//   - "removed": the mailbox has been removed.
+//   - "external": the address now resolves to an external recipient.
 //   - "alias": the address is now an alias or group.
-type LeftOut struct {
-	Reason LeftOutReason `json:"reason"`
-	Count  int           `json:"count"`
+type SkipCount struct {
+	Reason SkipReason `json:"reason"`
+	Count  int        `json:"count"`
 }
 
 // RequestAlias describes an address whose mail was skipped because it's now an alias.
@@ -226,8 +226,8 @@ type RequestTotal struct {
 	Duplicates int   `json:"duplicates"` // delivered recipients that already had the message
 	// Delivered recipients whose mailboxes were checked and lacked the message
 	// until this request restored it.
-	Missing int `json:"missing"`
-	Failed  int `json:"failed"` // recipients that didn't receive the message
+	Stored int `json:"stored"`
+	Failed int `json:"failed"` // recipients that didn't receive the message
 }
 
 // CreateResubmitRequest is the body of POST /v1/requests. At least one of
@@ -245,10 +245,10 @@ type CreateResubmitRequest struct {
 	End        Moment    `json:"end,omitzero"`          // delivered before this time; defaults to now
 	ResubmitTo string    `json:"resubmit_to,omitempty"` // mailbox to deliver to instead of the original recipients
 	// name of a member not to wait for; the shadow servers resubmit its mail instead
-	Unresponsive  string `json:"unresponsive_primary,omitempty"`
-	CorrelationID string `json:"correlation_id,omitempty"`
-	Rate          int    `json:"rate,omitempty"`  // maximum messages per second
-	Again         bool   `json:"again,omitempty"` // deliver messages even if the mailbox already has them
+	Unresponsive    string `json:"unresponsive_primary,omitempty"`
+	CorrelationID   string `json:"correlation_id,omitempty"`
+	Rate            int    `json:"rate,omitempty"`             // maximum messages per second
+	AllowDuplicates bool   `json:"allow_duplicates,omitempty"` // deliver messages even if the mailbox already has them
 	// Only resubmit mail that was delivered to the mailbox named in recipients.
 	// This excludes mail that was sent to the same address but routed to other
 	// mailboxes, as well as messages that are suspended or marked as poison.
@@ -256,7 +256,7 @@ type CreateResubmitRequest struct {
 	OwnMail bool `json:"own_mail,omitempty"`
 	// Select mail that bounced instead of being delivered to a mailbox, for
 	// example because the mailbox was over quota.
-	Returned bool `json:"returned,omitempty"`
+	Bounced bool `json:"bounced,omitempty"`
 	// ID of the resubmit request created by a failover. Selects only the mail
 	// that request failed to restore.
 	Unrestored string `json:"unrestored,omitempty"`
@@ -340,6 +340,6 @@ func (t *RequestTotal) Add(r *Request) {
 	t.Bytes += r.Bytes
 	t.Delivered += r.Delivered
 	t.Duplicates += r.Duplicates
-	t.Missing += r.Missing
+	t.Stored += r.Stored
 	t.Failed += r.Failed
 }

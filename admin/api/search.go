@@ -30,7 +30,7 @@ const punctuation = `,;.!?/"'()[]„“”「」、。`
 // ParseSearch converts a free-text search into query parameters for GET
 // /v1/tracking. It recognizes times after "since" and "before", addresses after
 // "from" and "to", queue IDs, and client IP addresses. Everything else goes
-// into [Filter.Words]. Times are interpreted in now's time zone.
+// into [Filter.Search]. Times are interpreted in now's time zone.
 func ParseSearch(text string, now time.Time) url.Values {
 	q := url.Values{}
 	text = strings.Join(strings.Fields(text), " ")
@@ -39,9 +39,9 @@ func ParseSearch(text string, now time.Time) url.Values {
 	text = timePhrase.ReplaceAllStringFunc(text, func(phrase string) string {
 		parts := timePhrase.FindStringSubmatch(phrase)
 		keyword, when := parts[1], strings.Trim(parts[2]+parts[3], punctuation)
-		filter, edge := "newer", EdgeStart
+		filter, edge := "newer_than", EdgeStart
 		if strings.EqualFold(keyword, "before") {
-			filter, edge = "older", EdgeEnd
+			filter, edge = "older_than", EdgeEnd
 		}
 
 		moment, err := ParseLocalMoment(when, now, edge)
@@ -79,7 +79,7 @@ func ParseSearch(text string, now time.Time) url.Values {
 	}
 
 	if len(words) > 0 {
-		q.Set("words", strings.Join(words, " "))
+		q.Set("search", strings.Join(words, " "))
 	}
 	return q
 }

@@ -59,7 +59,7 @@ func (s *Server) DescribeMirror() string {
 	case s.IsMirrorOff:
 		return "mirror off"
 	}
-	return strconv.Itoa(s.Uncopied) + " not mirrored"
+	return strconv.Itoa(s.Unmirrored) + " not mirrored"
 }
 
 // LatestComparison returns the result of the most recent check for
@@ -102,11 +102,11 @@ const (
 	FindingPostfixBypass       = tables.FindingPostfixBypass
 	FindingPostfixFallback     = tables.FindingPostfixFallback
 	FindingPostfixBacklog      = tables.FindingPostfixBacklog
-	FindingSpoolUncopied       = tables.FindingSpoolUncopied
+	FindingQueueNotMirrored    = tables.FindingQueueNotMirrored
 	FindingSpoolStranded       = tables.FindingSpoolStranded
 	FindingSpoolCloned         = tables.FindingSpoolCloned
 	FindingProxyDown           = tables.FindingProxyDown
-	FindingProxyMisleads       = tables.FindingProxyMisleads
+	FindingProxyMisrouting     = tables.FindingProxyMisrouting
 	FindingDovecotPort         = tables.FindingDovecotPort
 	FindingDovecotSettings     = tables.FindingDovecotSettings
 	FindingUserList            = tables.FindingUserList
@@ -114,7 +114,7 @@ const (
 	FindingLoginsQueued        = tables.FindingLoginsQueued
 	FindingLoginsPaced         = tables.FindingLoginsPaced
 	FindingUserReplication     = tables.FindingUserReplication
-	FindingSelfTest            = tables.FindingSelfTest
+	FindingSelfTestFailed      = tables.FindingSelfTestFailed
 	FindingIMAPBroken          = tables.FindingIMAPBroken
 	FindingCertificateExpiring = tables.FindingCertificateExpiring
 	FindingCertificateExpired  = tables.FindingCertificateExpired
@@ -126,7 +126,7 @@ const (
 	FindingStateDisk           = tables.FindingStateDisk
 	FindingPermissions         = tables.FindingPermissions
 	FindingOutdated            = tables.FindingOutdated
-	FindingUncompared          = tables.FindingUncompared
+	FindingCompareFailed       = tables.FindingCompareFailed
 	FindingFilesDiffer         = tables.FindingFilesDiffer
-	FindingFilesUncompared     = tables.FindingFilesUncompared
+	FindingFileCompareFailed   = tables.FindingFileCompareFailed
 )

@@ -20,9 +20,9 @@ const (
 // Protection states, which indicate missing redundancy. A message can have
 // these in addition to its main state. "Active" means that it's still queued.
 const (
-	StateNoShadow   State = "without-shadow" // active, with no second member (shadow server) to take over delivery
-	StateFewHolders State = "few-holders"    // active, and stored on too few members when it was accepted
-	StateLost       State = "content-lost"   // the content was declared lost, and no member has found it since
+	StateNoShadow        State = "without-shadow"   // active, with no second member (shadow server) to take over delivery
+	StateUnderReplicated State = "under-replicated" // active, and stored on too few members when it was accepted
+	StateLost            State = "content-lost"     // the content was declared lost, and no member has found it since
 )
 
 // StateUnrouted selects messages with pending recipients that no longer have a
@@ -44,22 +44,22 @@ const (
 	StateFailed    State = "failed"    // failed permanently
 	StateExpired   State = "expired"   // deferred for too long
 	StateDeleted   State = "deleted"   // deleted by an administrator
-	// StateUndelivered means that a resubmission (a repeat delivery from the
+	// StateResubmitFailed means that a resubmission (a repeat delivery from the
 	// Safety Net) failed permanently. The message isn't bounced, and can be
 	// resubmitted again.
-	StateUndelivered State = "undelivered"
-	StateRedirected  State = "redirected" // replaced by another recipient
-	StateRejected    State = "rejected"   // never accepted; only appears in message tracking
+	StateResubmitFailed State = "resubmit-failed"
+	StateRedirected     State = "redirected" // replaced by another recipient
+	StateRejected       State = "rejected"   // never accepted; only appears in message tracking
 )
 
 // Together, these are the valid values for the "state" filter; see [States].
 var (
 	messageStates    = []State{StateReady, StateDeferred, StateSuspended, StatePoison, StateWaiting, StateExpanding, StateSafetyNet}
 	collectiveStates = []State{StateActive, StateAll}
-	protectionStates = []State{StateNoShadow, StateFewHolders, StateLost}
+	protectionStates = []State{StateNoShadow, StateUnderReplicated, StateLost}
 	recipientStates  = []State{
 		StateUnrouted, StatePending, StateDelivered, StateRelayed,
-		StateFailed, StateExpired, StateDeleted, StateUndelivered, StateRedirected, StateRejected,
+		StateFailed, StateExpired, StateDeleted, StateResubmitFailed, StateRedirected, StateRejected,
 	}
 )
 

@@ -102,7 +102,7 @@ type BoundaryInfo struct {
 	NextFormatAt mail.Time `json:"next_format_at,omitzero"`
 	// A member whose disk, and with it the CA key, was stolen. Omitted once the
 	// CA has been replaced.
-	StolenMember string `json:"stolen_member,omitempty"`
+	CompromisedMember string `json:"compromised_member,omitempty"`
 	// When the current step of a CA rotation started. Omitted unless a rotation
 	// is in progress.
 	CARotationSince mail.Time        `json:"ca_rotation_since,omitzero"`
@@ -115,14 +115,14 @@ type BoundaryInfo struct {
 
 // QueueTotals summarizes all queued messages.
 type QueueTotals struct {
-	Messages   int   `json:"messages"`
-	Bytes      int64 `json:"bytes"`
-	Deferred   int   `json:"deferred"`            // messages with no recipient due for an attempt
-	Waiting    int   `json:"waiting_for_content"` // messages whose content isn't on any running member
-	Poison     int   `json:"poison"`              // messages set aside because they caused internal errors
-	NoShadow   int   `json:"without_shadow"`      // messages without a second member to take over delivery
-	FewHolders int   `json:"few_holders"`         // messages whose content may be stored on too few members
-	Unrouted   int   `json:"unrouted"`            // messages with recipients that no longer have a destination
+	Messages        int   `json:"messages"`
+	Bytes           int64 `json:"bytes"`
+	Deferred        int   `json:"deferred"`            // messages with no recipient due for an attempt
+	Waiting         int   `json:"waiting_for_content"` // messages whose content isn't on any running member
+	Poison          int   `json:"poison"`              // messages set aside because they caused internal errors
+	NoShadow        int   `json:"without_shadow"`      // messages without a second member to take over delivery
+	UnderReplicated int   `json:"under_replicated"`    // messages whose content may be stored on too few members
+	Unrouted        int   `json:"unrouted"`            // messages with recipients that no longer have a destination
 	// Messages that have been due for delivery to a database for at least 15
 	// minutes, during which that database received no mail at all. Resubmitted
 	// messages aren't counted.

@@ -20,7 +20,7 @@ import (
 // recipient's last reply, or empty if delivery succeeded. If q doesn't match
 // any recipient, m is returned unchanged.
 func (m Message) ForRecipient(q url.Values) Message {
-	i := m.Detail.findRecipient(cmp.Or(q.Get("recipient"), q.Get("address"), q.Get("words")))
+	i := m.Detail.findRecipient(cmp.Or(q.Get("recipient"), q.Get("address"), q.Get("search")))
 	if i < 0 {
 		return m
 	}
@@ -36,9 +36,9 @@ func (m Message) ForRecipient(q url.Values) Message {
 
 	m.State = StateSafetyNet // all finished messages have this state
 	m.Finished = r.Done
-	m.Reason = ""
+	m.LastError = ""
 	if r.Reply != nil && r.State != StateDelivered && r.State != StateRelayed {
-		m.Reason = r.Reply.String()
+		m.LastError = r.Reply.String()
 	}
 
 	return m

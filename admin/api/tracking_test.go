@@ -11,22 +11,22 @@ import (
 // Without an error, a typo would look as though there was no matching mail.
 func TestFilterThatCannotMatchIsRejected(t *testing.T) {
 	for query, want := range map[string]string{
-		"recipient=anna":             "not a complete address",
-		"sender=example.org":         "not a complete address",
-		"address=anna":               "not a complete address",
-		"recipient=postmaster":       "",
-		"sender=<>":                  "",
-		"recipient=@example.org":     "",
-		"newer=1d&older=2026-03-01":  "older: ",
-		"newer=3d&older=1d":          "",
-		"older=3d":                   "",
-		"subject=€":                  "has no searchable words",
-		"state=failed,expired":       "",
-		"sender=a@x&sender=b@x":      "takes one value",
-		"state=active&state=failed":  "",
-		"state=bounced":              "is not one of",
-		"recipient=*@example.org":    "",
-		"newer=2026-03-02T12:00:00Z": "",
+		"recipient=anna":                      "not a complete address",
+		"sender=example.org":                  "not a complete address",
+		"address=anna":                        "not a complete address",
+		"recipient=postmaster":                "",
+		"sender=<>":                           "",
+		"recipient=@example.org":              "",
+		"newer_than=1d&older_than=2026-03-01": "older-than: ",
+		"newer_than=3d&older_than=1d":         "",
+		"older_than=3d":                       "",
+		"subject=€":                           "has no searchable words",
+		"state=failed,expired":                "",
+		"sender=a@x&sender=b@x":               "takes one value",
+		"state=active&state=failed":           "",
+		"state=bounced":                       "is not one of",
+		"recipient=*@example.org":             "",
+		"newer_than=2026-03-02T12:00:00Z":     "",
 	} {
 		q, err := url.ParseQuery(query)
 		if err != nil {
@@ -41,7 +41,7 @@ func TestFilterThatCannotMatchIsRejected(t *testing.T) {
 
 func TestASearchForARecipientShowsItsResult(t *testing.T) {
 	reply := mail.Reply{Code: 550, Text: "5.1.1 unknown"}
-	m := Message{State: StateDeferred, Reason: "451 4.3.0 mailbox busy", Accepted: 1, FirstRecipient: "anna@example.org", Detail: &MessageDetail{Recipients: []Recipient{
+	m := Message{State: StateDeferred, LastError: "451 4.3.0 mailbox busy", Accepted: 1, FirstRecipient: "anna@example.org", Detail: &MessageDetail{Recipients: []Recipient{
 		{Address: "anna@example.org", State: "delivered", Done: 2, Reply: &mail.Reply{Code: 250, Text: "2.0.0 saved"}},
 		{Address: "bob@example.net", State: "failed", Done: 3, Reply: &reply},
 		{Address: "cy@example.com", State: "pending"},
@@ -54,8 +54,8 @@ func TestASearchForARecipientShowsItsResult(t *testing.T) {
 		"na@example.org":   {"anna@example.org", string(StateDeferred), "451 4.3.0 mailbox busy"}, // not a recipient
 		"":                 {"anna@example.org", string(StateDeferred), "451 4.3.0 mailbox busy"},
 	} {
-		if got := m.ForRecipient(url.Values{"words": {wanted}}); [3]string{got.FirstRecipient, string(got.State), got.Reason} != want {
-			t.Errorf("%q: %s is %s (%s), want %q", wanted, got.FirstRecipient, got.State, got.Reason, want)
+		if got := m.ForRecipient(url.Values{"search": {wanted}}); [3]string{got.FirstRecipient, string(got.State), got.LastError} != want {
+			t.Errorf("%q: %s is %s (%s), want %q", wanted, got.FirstRecipient, got.State, got.LastError, want)
 		}
 	}
 }

@@ -25,7 +25,7 @@ type action struct {
 	Picture *bars
 	Steps   []string // what will happen, in order
 	Danger  bool     // the change is irreversible or stops mail flow
-	Consent string   // cluster name to type to confirm data loss, if any; commit must check the "consent" form value
+	Confirm string   // cluster name to type to confirm data loss, if any; commit must check the "confirm" form value
 	Example string   // placeholder for the reason input
 	Command string   // equivalent command line, without --reason
 	// Button is the label of the submit button.

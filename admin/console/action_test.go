@@ -140,7 +140,7 @@ func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
 	c := startConsole(t)
 	plan := api.Plan{Partial: true, Waiting: []api.RequestWait{{Member: "m3", Count: 2}}}
 	plan.Gaps = []api.RequestGap{{Start: now - 1000, End: now}}
-	plan.LeftOut = []api.LeftOut{{Reason: api.LeftOutGone, Count: 3}}
+	plan.Skipped = []api.SkipCount{{Reason: api.SkipRemoved, Count: 3}}
 	c.member.set("POST /v1/databases/DB1/activate", api.Activation{Start: now - 1000, Plan: &plan})
 
 	_, page := c.get(c.base + "/databases/DB1/activate?copy=b")
@@ -151,11 +151,11 @@ func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
 	}
 }
 
-func TestPreviewOfADesignation(t *testing.T) {
+func TestPreviewOfACanceledFailback(t *testing.T) {
 	c := startConsole(t)
-	c.member.set("POST /v1/databases/DB1/activate", api.Activation{IsDesignation: true})
+	c.member.set("POST /v1/databases/DB1/activate", api.Activation{CancelsFailback: true})
 	if _, page := c.get(c.base + "/databases/DB1/activate?copy=a"); !strings.Contains(page, "is already active") {
-		t.Errorf("the dialog doesn't explain the designation:\n%s", page)
+		t.Errorf("the dialog doesn't explain that the failback is canceled:\n%s", page)
 	}
 }
 

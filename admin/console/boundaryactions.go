@@ -82,7 +82,7 @@ func (r *pageRequest) planActivation() (*action, error) {
 	if err != nil {
 		return nil, err
 	}
-	if planned.IsDesignation { // a reboot has moved users here since the page was loaded
+	if planned.CancelsFailback { // a reboot has moved users here since the page was loaded
 		a.Steps = []string{"Copy " + copy + " is already active. Users will stay on it instead of failing back."}
 		return a, nil
 	}

@@ -537,7 +537,7 @@ func TestDayFilterUsesPageTimeZone(t *testing.T) {
 	if err := selectDay(q, "2026-12-18", time.FixedZone("", 3600)); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := q.Encode(), "newer=2026-12-17T23%3A00%3A00.000Z&older=2026-12-18T23%3A00%3A00.000Z"; got != want {
+	if got, want := q.Encode(), "newer_than=2026-12-17T23%3A00%3A00.000Z&older_than=2026-12-18T23%3A00%3A00.000Z"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if err := selectDay(q, "friday", time.UTC); err == nil {

@@ -274,13 +274,13 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	a.Button = "Resubmit"
 	a.skipDryRun = true
 	a.Fields = append(a.Fields, field{
-		Name:    "again",
+		Name:    "allow_duplicates",
 		Label:   "If a message is already in the mailbox (including Trash)",
-		Value:   r.FormValue("again"),
+		Value:   r.FormValue("allow_duplicates"),
 		Options: []option{{"", "skip it"}, {"true", "deliver a duplicate"}},
 	})
-	req.Again = r.FormValue("again") == "true"
-	if req.Again {
+	req.AllowDuplicates = r.FormValue("allow_duplicates") == "true"
+	if req.AllowDuplicates {
 		a.Command += " --allow-duplicates"
 	}
 

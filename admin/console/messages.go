@@ -106,7 +106,7 @@ func (r *pageRequest) loadMessages() (view, error) {
 func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
 	if g.By == api.ByError {
-		q.Set("reason_match", causePattern(p.Only))
+		q.Set("error_match", causePattern(p.Only))
 	} else {
 		q.Set(g.filter, p.Only)
 	}
@@ -192,8 +192,8 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 	if err != nil {
 		return api.BadRequestf("invalid date %q; use the format 2026-12-18", text)
 	}
-	q.Set("newer", mail.At(day).String())
-	q.Set("older", mail.At(day.AddDate(0, 0, 1)).String())
+	q.Set("newer_than", mail.At(day).String())
+	q.Set("older_than", mail.At(day.AddDate(0, 0, 1)).String())
 	return nil
 }
 
@@ -223,7 +223,8 @@ func describeMessage(snap snapshot, m *api.Message) messageLine {
 		l.Mark, l.Word = markWarn, "Deleted"
 	case hasResubmit(m, api.StatePending):
 		l.Mark, l.Word = markAgain, "Resubmitting"
-	case hasRecipient(m, api.StateUndelivered), hasResubmit(m, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
+	case hasRecipient(m, api.StateResubmitFailed),
+		hasResubmit(m, api.StateResubmitFailed, api.StateFailed, api.StateExpired, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Not redelivered"
 	case m.Request != "", hasResubmit(m, api.StateDelivered):
 		l.Mark, l.Word = markAgain, "Delivered, resubmitted"
@@ -254,9 +255,9 @@ func hasRecipient(msg *api.Message, state api.State) bool {
 }
 
 // hasResubmit reports whether, for any of msg's recipients, the state of the
-// latest resubmission (SentAgain) is one of states.
+// latest resubmission (ResubmitState) is one of states.
 func hasResubmit(msg *api.Message, states ...api.State) bool {
-	hasState := func(r api.Recipient) bool { return slices.Contains(states, r.SentAgain) }
+	hasState := func(r api.Recipient) bool { return slices.Contains(states, r.ResubmitState) }
 	return msg.Detail != nil && slices.ContainsFunc(msg.Detail.Recipients, hasState)
 }
 

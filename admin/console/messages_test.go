@@ -31,12 +31,12 @@ func TestOnlyCompleteSearchReportsNoMatches(t *testing.T) {
 
 func TestADeliveredMessageShowsTheResultOfItsResubmission(t *testing.T) {
 	for again, want := range map[api.State]string{
-		"":                   "Delivered",
-		api.StatePending:     "Resubmitting",
-		api.StateDelivered:   "Delivered, resubmitted",
-		api.StateUndelivered: "Not redelivered",
+		"":                      "Delivered",
+		api.StatePending:        "Resubmitting",
+		api.StateDelivered:      "Delivered, resubmitted",
+		api.StateResubmitFailed: "Not redelivered",
 	} {
-		recipients := []api.Recipient{{State: api.StateDelivered, SentAgain: again}}
+		recipients := []api.Recipient{{State: api.StateDelivered, ResubmitState: again}}
 		m := api.Message{State: api.StateSafetyNet, Detail: &api.MessageDetail{Recipients: recipients}}
 		if got := describeMessage(snapshot{clock: newClock(now)}, &m).Word; got != want {
 			t.Errorf("resubmission state %q: got %q, want %q", again, got, want)

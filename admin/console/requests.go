@@ -117,7 +117,7 @@ func (r *pageRequest) loadRequest() (view, error) {
 	doc.RequestTotal = doc.Total
 	// Total doesn't cover skipped deliveries, so add those separately.
 	for _, shadow := range doc.Shadows {
-		doc.LeftOut = append(doc.LeftOut, shadow.LeftOut...)
+		doc.Skipped = append(doc.Skipped, shadow.Skipped...)
 	}
 	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, &doc.Request)}
 	return v, err

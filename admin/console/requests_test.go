@@ -9,8 +9,8 @@ import (
 
 func TestRequestPageCountsDeliveriesSkippedByShadowRequests(t *testing.T) {
 	request := api.OneRequest{Request: api.Request{ID: "8", State: "running"}, Shadows: make([]api.Request, 1)}
-	request.LeftOut = []api.LeftOut{{Reason: api.LeftOutGone, Count: 1}}
-	request.Shadows[0].LeftOut = []api.LeftOut{{Reason: api.LeftOutMoved, Count: 2}, {Reason: api.LeftOutAlready, Count: 4}}
+	request.Skipped = []api.SkipCount{{Reason: api.SkipRemoved, Count: 1}}
+	request.Shadows[0].Skipped = []api.SkipCount{{Reason: api.SkipMoved, Count: 2}, {Reason: api.SkipAlreadySent, Count: 4}}
 	c := startConsole(t)
 	c.member.set("GET /v1/requests/8", request)
 

@@ -16,7 +16,7 @@ func newSiteStatus() api.Status {
 	st.Answers.Failover = api.StatusAnswer{Value: api.ValueNone, Short: "Unknown", Text: "m2 does not report."}
 
 	active := api.Server{Name: "m1", Database: "DB1", Copy: "a", Active: true, Problems: []string{"A certificate expires <soon>."}}
-	active.HasPostfix, active.Queued, active.Uncopied = true, 7, 2
+	active.HasPostfix, active.Queued, active.Unmirrored = true, 7, 2
 	active.Comparison = &api.Comparison{At: now, Count: 2, First: []string{"Postfix mynetworks"}}
 	st.Servers = []api.Server{active, {Name: "m2", Database: "DB1", Copy: "b", Silent: true, Reported: now - 120_000}}
 	st.Databases[0].Copies[1].Replication = &api.Replication{Unseeded: true, Seeding: api.Seeding{Mailboxes: 5, MailboxesDone: 3}}

@@ -34,7 +34,7 @@ var topics = []topic{
 	{Title: "Safety Net and failover", names: []string{holdTimeParameter, "unresponsive-primary-timeout", "shadow-resubmit-recipients",
 		"failover-after", "host-failover-after", "replication-slack", "resubmit-rate", "request-retention"}},
 	{Title: "Delivery", names: []string{"message-expiration-timeout", "delay-notification-timeout", "message-size-max", "retry-schedule",
-		"notice-next-hop"}},
+		"notification-next-hop"}},
 	{Title: "Redundancy", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",
 		"reject-message-on-shadow-failure", "shadow-heartbeat-frequency", "shadow-resubmit-time-span", "commit-timeout", "min-voters"}},
 	{Title: "Tracking and alerts"}, // catch-all, including parameters added in newer versions
@@ -98,7 +98,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 	req := api.ParameterRequest{
 		ChangeRequest: api.ChangeRequest{DryRun: true},
 		Set:           map[string]string{p.Name: value},
-		Consent:       r.PostFormValue("consent"),
+		Confirm:       r.PostFormValue("confirm"),
 	}
 	planned, err := send[api.Change](r, "/v1/parameters", req)
 	if err != nil {
@@ -117,7 +117,7 @@ func (r *pageRequest) planSetting() (*action, error) {
 		Button:  "Save",
 		Example: "ticket 1234",
 		Command: phrase.ShellCommand("mailraft config set", p.Name+"="+change.To),
-		Danger:  planned.NeedsConsent,
+		Danger:  planned.NeedsConfirmation,
 		back:    "/settings",
 
 		skipDryRun: true,
@@ -133,16 +133,16 @@ func (r *pageRequest) planSetting() (*action, error) {
 
 	// The new value would delete or bounce mail at once, so the user must
 	// confirm it by typing the cluster's name. The submitted form supplies it
-	// as req.Consent.
-	if planned.NeedsConsent {
-		a.Consent = r.Status.Boundary.Name
-		a.Command = phrase.ShellCommand(a.Command, "--confirm", a.Consent)
+	// as req.Confirm.
+	if planned.NeedsConfirmation {
+		a.Confirm = r.Status.Boundary.Name
+		a.Command = phrase.ShellCommand(a.Command, "--confirm", a.Confirm)
 	}
 
 	a.commit = func(common api.ChangeRequest) (string, error) {
 		// The member checks this too, but its error refers to the --confirm flag.
-		if planned.NeedsConsent && !strings.EqualFold(req.Consent, a.Consent) {
-			return "", api.Conflictf("no changes made: to accept the loss, type %s", a.Consent)
+		if planned.NeedsConfirmation && !strings.EqualFold(req.Confirm, a.Confirm) {
+			return "", api.Conflictf("no changes made: to accept the loss, type %s", a.Confirm)
 		}
 		req.ChangeRequest = common
 		_, err := send[api.Change](r, "/v1/parameters", req)

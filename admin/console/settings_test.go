@@ -13,11 +13,11 @@ import (
 
 // startWithHoldTime starts a console whose member responds with a plan to
 // change the hold time from 2d to value.
-func startWithHoldTime(t *testing.T, value string, needsConsent bool) *testConsole {
+func startWithHoldTime(t *testing.T, value string, needsConfirmation bool) *testConsole {
 	c := startConsole(t)
 	p := api.Parameter{Name: holdTimeParameter, Value: "2d", Default: "2d", Doc: "how long delivered mail is kept"}
 	c.member.set("GET /v1/parameters", api.List[api.Parameter]{Items: []api.Parameter{p}})
-	c.member.set("POST /v1/parameters", api.Change{Count: 1, Items: []api.ChangeItem{{From: "2d", To: value}}, NeedsConsent: needsConsent})
+	c.member.set("POST /v1/parameters", api.Change{Count: 1, Items: []api.ChangeItem{{From: "2d", To: value}}, NeedsConfirmation: needsConfirmation})
 	return c
 }
 
@@ -65,9 +65,9 @@ func TestDataLossIsConfirmedWithBoundaryName(t *testing.T) {
 	if code, text := c.post(path, form, nil); code != http.StatusConflict {
 		t.Errorf("without confirmation: %d %s", code, text)
 	}
-	form.Set("consent", "example")
+	form.Set("confirm", "example")
 	c.post(path, form, nil)
-	want := []string{`/v1/parameters {"reason":"full","by":"anna","set":{"safety-net-hold-time":"3s"},"consent":"example"}`}
+	want := []string{`/v1/parameters {"reason":"full","by":"anna","set":{"safety-net-hold-time":"3s"},"confirm":"example"}`}
 	if got := c.member.takeChanges(); !slices.Equal(got, want) {
 		t.Errorf("got changes %q, want %q", got, want)
 	}

@@ -104,12 +104,12 @@ func (e *evaluator) evaluateCA() {
 
 	// A member has been stolen or compromised. Removing it isn't enough,
 	// because its disk holds the CA's private key.
-	if b.StolenMember != "" {
+	if b.CompromisedMember != "" {
 		next := rotateCA
 		if isRotating {
 			next = showRotation
 		}
-		e.warn(fmt.Sprintf("whoever stole %s can issue certificates until the CA is rotated", b.StolenMember), next)
+		e.warn(fmt.Sprintf("whoever stole %s can issue certificates until the CA is rotated", b.CompromisedMember), next)
 	}
 
 	if b.CAExpires != 0 && b.CAExpires.Sub(e.now) < caWarnPeriod {

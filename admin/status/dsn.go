@@ -11,7 +11,7 @@ import (
 )
 
 // This file detects delivery status notifications (DSNs), such as bounces, that
-// are stuck in the queue. If the notice-next-hop parameter is set, all DSNs are
+// are stuck in the queue. If the notification-next-hop parameter is set, all DSNs are
 // relayed through that server. Nobody is expecting them, so a failure would
 // otherwise go unnoticed.
 //
@@ -23,7 +23,7 @@ import (
 // Instead, we look for old DSNs in the replicated queue. That way every member
 // reports the same problem, and it clears once the DSNs have been sent.
 
-// stuckDSNs summarizes the DSNs that notice-next-hop has failed to accept and
+// stuckDSNs summarizes the DSNs that notification-next-hop has failed to accept and
 // that have been queued for at least maxUnusable.
 type stuckDSNs struct {
 	count  int
@@ -44,7 +44,7 @@ func (q *queueScan) addToStuckDSNs(m *tables.Message) {
 		return
 	}
 
-	// Look for a recipient deferred by q.dsnHop, the value of notice-next-hop.
+	// Look for a recipient deferred by q.dsnHop, the value of notification-next-hop.
 	// There are none if that's unset. Ignore recipient-specific replies, such
 	// as "mailbox full", which don't indicate a problem with the next hop.
 	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
@@ -69,28 +69,28 @@ var recipientCodes = []string{"4.1.0", "4.1.1", "4.1.2", "4.1.3", "4.1.4", "4.1.
 
 func isRecipientSpecific(r *mail.Reply) bool { return slices.Contains(recipientCodes, r.Enhanced) }
 
-// hasStuckDSNs reports whether queue is the notice-next-hop queue and has
+// hasStuckDSNs reports whether queue is the notification-next-hop queue and has
 // stuck DSNs, in which case evaluateDSNs already covers it.
 func (e *evaluator) hasStuckDSNs(queue mail.QueueKey) bool {
-	return e.stuckDSNs.count > 0 && queue == mail.QueueRelay.Key(e.NoticeNextHop)
+	return e.stuckDSNs.count > 0 && queue == mail.QueueRelay.Key(e.NotificationNextHop)
 }
 
-// evaluateDSNs adds a problem if notice-next-hop is deferring DSNs or is unreachable.
+// evaluateDSNs adds a problem if notification-next-hop is deferring DSNs or is unreachable.
 func (e *evaluator) evaluateDSNs() {
-	n, hop := e.stuckDSNs, e.NoticeNextHop
+	n, hop := e.stuckDSNs, e.NotificationNextHop
 	if n.count == 0 {
 		return
 	}
 
-	key := "notice-next-hop " + hop + " is not accepting bounces"
+	key := "notification-next-hop " + hop + " is not accepting bounces"
 	e.add(problem{
 		key: key,
 		text: fmt.Sprintf("%s: %s for up to %s: %s",
 			key, english.Plural(n.count, "DSN has been queued", "DSNs have been queued"), e.formatAge(n.oldest), n.reply.String()),
-		headline: "Bounces cannot be sent because notice-next-hop " + hop + " is not accepting them: " + n.reply.String(),
+		headline: "Bounces cannot be sent because notification-next-hop " + hop + " is not accepting them: " + n.reply.String(),
 		fixes: []fix{
 			advise("Allow the members to relay to any address through that server, then retry delivery", "mailraft queue retry", hop),
-			advise("Or use another server", "mailraft config set notice-next-hop=smtp://HOST:PORT").
+			advise("Or use another server", "mailraft config set notification-next-hop=smtp://HOST:PORT").
 				withEffect("Queued DSNs will be sent there."),
 		},
 	})
@@ -102,5 +102,5 @@ func (e *evaluator) bounceRouteWarnings() []string {
 	if e.hasBounceRoute || len(e.Databases) == 0 {
 		return nil
 	}
-	return []string{"Bounces to external senders have no route. To add one, run: mailraft config set notice-next-hop=smtp://HOST:PORT"}
+	return []string{"Bounces to external senders have no route. To add one, run: mailraft config set notification-next-hop=smtp://HOST:PORT"}
 }

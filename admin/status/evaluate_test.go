@@ -43,9 +43,9 @@ func TestHealthEvaluation(t *testing.T) {
 		{"a next hop takes no mail", func() { b.Member.Unusable[0].Queue = "relay/mx:example.org" }, "degraded"},
 		{"not for long", func() { b.Member.Unusable[0].Since++ }, "healthy"},
 		{"a milter is reachable, but defers every message", func() {
-			b.Member.Milters = []api.Milter{{Name: "spam", WhenAway: "tempfail", Away: true}}
+			b.Member.Milters = []api.Milter{{Name: "spam", DefaultAction: "tempfail", Unreachable: true}}
 		}, "degraded"},
-		{"it gives a verdict", func() { b.Member.Milters[0].Away = false }, "healthy"},
+		{"it gives a verdict", func() { b.Member.Milters[0].Unreachable = false }, "healthy"},
 		{"redundancy off", func() {
 			b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": "false"}})
 		}, "degraded"},
@@ -267,7 +267,7 @@ func TestProblemKeysAreStable(t *testing.T) {
 		age := mail.Duration(minutes * 60_000)
 		b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: age}
 		b.LeaderView.TimeAhead, b.LeaderView.Progress[0].ClockOffset = age, age
-		b.Member.Milters = []api.Milter{{Name: "spam", Away: true, AwayFor: age}}
+		b.Member.Milters = []api.Milter{{Name: "spam", Unreachable: true, UnreachableFor: age}}
 		b.Member.Faults = []string{fmt.Sprintf("a listener has been closed for %dm", minutes)}
 		return currentStatus(t, b)
 	}

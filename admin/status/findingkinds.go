@@ -87,7 +87,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		text: "mailbox deliveries are piling up in Postfix", part: postfixPart, condition: warningCondition("backlogged"),
 		fixes: []fix{advise("Flush the Postfix queue", "postqueue -f"), advise("See why the mail is queued", "postqueue -p")},
 	},
-	api.FindingSpoolUncopied: {
+	api.FindingQueueNotMirrored: {
 		text: "the Postfix queue is not being mirrored to the other server", part: postfixPart, condition: warningCondition("not mirrored"),
 		fixes: []fix{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("List the queued mail", "postqueue -p")},
 	},
@@ -106,7 +106,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		text: "HAProxy is not responding", part: proxyPart, condition: failedCondition("not responding"),
 		fixes: []fix{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
 	},
-	api.FindingProxyMisleads: {
+	api.FindingProxyMisrouting: {
 		text: "HAProxy is not routing to the active Dovecot", part: proxyPart, condition: failedCondition("misrouting"),
 		fixes: []fix{advise("Reconnect HAProxy", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
@@ -154,7 +154,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 			advise("Fix the cause, then restart replication", "mariadb -e 'stop all slaves; start all slaves'"),
 		},
 	},
-	api.FindingSelfTest: {
+	api.FindingSelfTestFailed: {
 		text: "the Dovecot self-test failed", part: dovecotPart, condition: warningCondition("self-test failed"),
 		fixes: []fix{
 			advise("Fix the cause, then rerun the self-test", reloadWatchdog),
@@ -207,11 +207,11 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		fixes: []fix{advise("List the files", "mailraft host compare").
 			withEffect(`Then run "mailraft host pull-config" on whichever server is out of date.`)},
 	},
-	api.FindingFilesUncompared: {
+	api.FindingFileCompareFailed: {
 		text:  "configuration files cannot be compared with the other server's",
 		fixes: []fix{advise("See why", "mailraft host compare")},
 	},
-	api.FindingUncompared: {
+	api.FindingCompareFailed: {
 		text:  "settings and users cannot be compared with the other server's",
 		fixes: []fix{advise("See why", "mailraft host compare")},
 	},

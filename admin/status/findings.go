@@ -55,8 +55,9 @@ func writeServerMetrics(w metric.Writer, st *api.Status) {
 		if s.HasPostfix && !s.Silent {
 			w.Gauge("server_postfix_messages", "Messages in the server's Postfix queue.",
 				float64(s.Queued), "database", s.Database, "server", s.Name)
-			w.Gauge("server_postfix_uncopied_messages", "Messages in the server's Postfix queue that are not mirrored to the other server.",
-				float64(s.Uncopied), "database", s.Database, "server", s.Name)
+			w.Gauge("server_postfix_unmirrored_messages",
+				"Messages in the server's Postfix queue that are not mirrored to the other server.",
+				float64(s.Unmirrored), "database", s.Database, "server", s.Name)
 		}
 	}
 

@@ -17,8 +17,8 @@ func TestMetricsReflectSiteStatus(t *testing.T) {
 
 	_, metrics := fetch(newReporter(b).HealthHandler(), "/metrics")
 	for _, want := range []string{
-		`mailraft_answer{question="readable"} 1`,
-		`mailraft_answer{question="failover"} 0`,
+		`mailraft_service_status{check="readable"} 1`,
+		`mailraft_service_status{check="failover"} 0`,
 		`mailraft_server_active{database="DB1",server="m1"} 1`,
 		`mailraft_server_silent{database="DB1",server="m2"} 0`,
 		`mailraft_server_condition{database="DB1",part="postfix",server="m1"} 1`,
@@ -71,14 +71,14 @@ func TestMetricCountsMailboxesWithQuarantinedMail(t *testing.T) {
 func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
 	b := admintest.NewSite(t)
 	for _, count := range []int{2, 0} {
-		b.ReportReplication(command.DatabaseChange{Run: api.RunState{Prepares: true, StaleSubscriptions: count}})
+		b.ReportReplication(command.DatabaseChange{Run: api.RunState{SupportsSwitchover: true, StaleSubscriptions: count}})
 
 		status := currentStatus(t, b)
 		isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "outdated folder subscriptions")
 		if isWarned != (count > 0) {
 			t.Errorf("with %d affected mailboxes, got problems %q", count, status.Reasons)
 		}
-		if _, metrics := fetch(newReporter(b).HealthHandler(), "/metrics"); !hasSeries(metrics, `mailraft_answer{question="failover"} 1`) {
+		if _, metrics := fetch(newReporter(b).HealthHandler(), "/metrics"); !hasSeries(metrics, `mailraft_service_status{check="failover"} 1`) {
 			t.Errorf("with %d affected mailboxes, a failover isn't expected to work", count)
 		}
 	}
@@ -88,7 +88,7 @@ func TestWipedMailboxesAreCritical(t *testing.T) {
 	b := admintest.NewSite(t)
 	for _, count := range []int{2, 0} {
 		b.ReportReplication(command.DatabaseChange{
-			Run: api.RunState{Prepares: true, WipedMailboxes: count}, Unreplicated: []api.Unreplicated{{Copy: "a"}},
+			Run: api.RunState{SupportsSwitchover: true, WipedMailboxes: count}, Unreplicated: []api.Unreplicated{{Copy: "a"}},
 		})
 
 		status := currentStatus(t, b)

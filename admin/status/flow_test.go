@@ -42,9 +42,9 @@ func TestFlow(t *testing.T) {
 		{"mail is sent again", func() {
 			b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start})
 			report(1, 0, api.Outflow{Queue: "resubmit/DB1", Rate: 700})
-		}, []api.Outflow{db1(0, "up", ""), {Queue: "resubmit/DB1", Rate: 700, State: "again", Note: "request 1"}}},
+		}, []api.Outflow{db1(0, "up", ""), {Queue: "resubmit/DB1", Rate: 700, State: "resubmitting", Note: "request 1"}}},
 		{"suspended", func() { report(1, 0); b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true}) }, []api.Outflow{db1(0, "suspended", "")}},
-		{"resumed without a quorum", func() { b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1"}); b.Member.Leader = 0 }, []api.Outflow{db1(0, "waits", "")}},
+		{"resumed without a quorum", func() { b.Must(command.KindQueue, command.QueueChange{Key: "db/DB1"}); b.Member.Leader = 0 }, []api.Outflow{db1(0, "waiting", "")}},
 	} {
 		tt.do()
 		if got := currentStatus(t, b).Flow.Out; !reflect.DeepEqual(got, tt.want) {

@@ -386,7 +386,7 @@ func (e *evaluator) evaluateUnprotectedMail() {
 	}
 
 	reportUnprotected(q.NoShadow, api.StateNoShadow, english.PluralWord(q.NoShadow, "has", "have")+" no shadow server")
-	reportUnprotected(q.FewHolders, api.StateFewHolders, "may be on too few members")
+	reportUnprotected(q.UnderReplicated, api.StateUnderReplicated, "may be on too few members")
 }
 
 // evaluateOverdueMail reports messages that are long overdue for a delivery

@@ -56,7 +56,7 @@ func TestMailDeferredForHoursIsReported(t *testing.T) {
 }
 
 func routeBounces(b *admintest.Boundary) {
-	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"notice-next-hop": "smtp://127.0.0.1:25"}})
+	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"notification-next-hop": "smtp://127.0.0.1:25"}})
 }
 
 func TestMissingBounceRouteIsReported(t *testing.T) {

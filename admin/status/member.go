@@ -80,19 +80,17 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 		e.warnForMember(m.Name, fault, check)
 	}
 
-	// A milter is "away" while it's unreachable or failing, and WhenAway is its
-	// failure policy.
 	for _, milter := range m.Milters {
 		// If it's unreachable, tempfail makes the member refuse mail, which
 		// evaluateAcceptance reports. If it only fails messages, there's no Refusal.
-		if milter.WhenAway == "tempfail" && info.Refusal != nil {
+		if milter.DefaultAction == "tempfail" && info.Refusal != nil {
 			continue
 		}
-		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
+		if effect := milterEffects[milter.DefaultAction]; milter.Unreachable && effect != "" {
 			e.add(problem{
 				key: m.Name + ": milter " + milter.Name + " is not responding",
 				text: fmt.Sprintf("%s: milter %s (%s) has been unavailable for %s, so %s: %s",
-					m.Name, milter.Name, milter.Address, formatSpan(milter.AwayFor.Std()), effect, milter.Error),
+					m.Name, milter.Name, milter.Address, formatSpan(milter.UnreachableFor.Std()), effect, milter.Error),
 				headline: fmt.Sprintf("Mail filter %s is not responding, so %s.", milter.Name, effect),
 			})
 		}

@@ -33,12 +33,12 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 		float64(st.Boundary.Tolerance))
 	for _, a := range st.Answers.List() {
 		if n, ok := answerMetricValues[a.Value]; ok {
-			w.Gauge("answer",
-				"Answer to a status question: 1 yes, 0.5 partly, 0 no. The questions are whether mail is being accepted (accepted), "+
+			w.Gauge("service_status",
+				"Result of a status check: 1 yes, 0.5 partly, 0 no. The checks are whether mail is being accepted (accepted), "+
 					"is being delivered to mailbox databases (delivered), and would survive another disk failure (protected). Behind "+
 					"Postfix, they also include whether users can read their mail (readable) and a failover would work now (failover). "+
-					"Absent if the answer is unknown.",
-				n, "question", a.Name)
+					"Absent if the result is unknown.",
+				n, "check", a.Name)
 		}
 	}
 
@@ -71,7 +71,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writeDeliveries(w, v, r.State.Coverage())
 }
 
-// answerMetricValues maps a status answer to the value of the "answer" metric.
+// answerMetricValues maps a status answer to the value of the "service_status" metric.
 // An unknown answer (api.ValueNone) isn't exported.
 var answerMetricValues = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
 
@@ -141,7 +141,7 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 				w.Gauge("pressure_limit", "Threshold for a back pressure level.",
 					float64(limit), "resource", r.Name, "level", level)
 			}
-			w.Gauge("pressure_left", "Headroom before the next threshold, or 0 if the level is high.",
+			w.Gauge("pressure_headroom", "Headroom before the next threshold, or 0 if the level is high.",
 				float64(r.Headroom), "resource", r.Name)
 		}
 	}
@@ -231,7 +231,7 @@ func writeQueue(w metric.Writer, q *queueScan) {
 	}
 
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
-	w.Gauge("messages_few_holders", "Active messages that may be on too few members.", float64(q.total.FewHolders))
+	w.Gauge("messages_under_replicated", "Active messages that may be on too few members.", float64(q.total.UnderReplicated))
 	w.Gauge("messages_unavailable", "Active messages whose content is not available on any running member.", float64(q.total.Waiting))
 	w.Gauge("mailboxes_stuck", "Mailboxes with deferred mail that is more than two hours old, excluding full mailboxes.",
 		float64(len(q.stuckOnError.addresses)))

@@ -46,7 +46,7 @@ func TestMetrics(t *testing.T) {
 		`mailraft_safetynet_expiry_paused 0`,
 		`mailraft_pressure_level{resource="disk"} 0`,
 		`mailraft_pressure_limit{level="high",resource="disk"} 1.073741824e+09`,
-		`mailraft_pressure_left{resource="disk"} 3.221225472e+09`,
+		`mailraft_pressure_headroom{resource="disk"} 3.221225472e+09`,
 		`mailraft_smtp_received_messages_total 5`,
 		`go_goroutines`,
 	} {

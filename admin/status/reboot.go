@@ -20,7 +20,7 @@ import (
 //
 //   - Ready: users would lose nothing by moving, so they're moved to the
 //     passive server. Afterward, a failback returns them to the copy they
-//     started on (the designated copy). That's automatic unless its server was
+//     started on (the failback copy). That's automatic unless its server was
 //     down for too long.
 //   - Impaired: the passive server is running but has problems, so users
 //     normally wait for the reboot. They fail over anyway if it takes too long,
@@ -89,20 +89,20 @@ func (e *evaluator) evaluateRevert(s *site) {
 	e.add(p)
 }
 
-// evaluateFailback adds a problem if users haven't returned to the designated
-// copy after a reboot, and explains what's blocking the failback. s.Designated
+// evaluateFailback adds a problem if users haven't returned to the failback
+// copy after a reboot, and explains what's blocking the failback. s.FailbackCopy
 // is empty, and so matches no server, if they're already on that copy.
 func (e *evaluator) evaluateFailback(s *site) {
 	active := s.find((*server).isActive)
-	designated := s.find(func(srv *server) bool { return srv.Copy == s.Designated })
-	if active == nil || designated == nil {
+	home := s.find(func(srv *server) bool { return srv.Copy == s.FailbackCopy })
+	if active == nil || home == nil {
 		return
 	}
 
-	key := fmt.Sprintf("users are on %s and have not failed back to %s since it shut down", active.Name, designated.Name)
+	key := fmt.Sprintf("users are on %s and have not failed back to %s since it shut down", active.Name, home.Name)
 	p := problem{key: key, text: key + ": " + cmp.Or(s.failbackObstacle, "Failback is about to start.")}
-	if s.ratings[designated.Copy].Grade() == failover.Ready {
-		p.fixes = append(p.fixes, advise("To move them now", "mailraft database activate", s.Name, "--copy", designated.Copy))
+	if s.ratings[home.Copy].Grade() == failover.Ready {
+		p.fixes = append(p.fixes, advise("To move them now", "mailraft database activate", s.Name, "--copy", home.Copy))
 	}
 	// Activating the copy that's already active cancels the failback.
 	p.fixes = append(p.fixes, advise("To keep them on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy))

@@ -110,7 +110,7 @@ type queueScan struct {
 	// the scan. now is the timestamp of the last applied log entry.
 	now         mail.Time
 	quorumSince mail.Time // when the last quorum outage ended, or zero once the state no longer records it
-	dsnHop      string    // the notice-next-hop parameter: the relay for all DSNs
+	dsnHop      string    // the notification-next-hop parameter: the relay for all DSNs
 
 	// The remaining fields are the results.
 	total      api.QueueTotals
@@ -145,7 +145,7 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	q := &queueScan{
 		now:           v.Tables.Applied().Time,
 		quorumSince:   b.QuorumReturned,
-		dsnHop:        v.Params().NoticeNextHop,
+		dsnHop:        v.Params().NotificationNextHop,
 		metricSums:    map[queueLabels]*queueSum{},
 		byDatabase:    map[string]int{},
 		overdue:       map[string]int{},
@@ -252,8 +252,8 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	if m.Shadow == 0 { // no shadow server could take over delivery
 		q.total.NoShadow++
 	}
-	if m.Risks.FewHolders {
-		q.total.FewHolders++
+	if m.Risks.UnderReplicated {
+		q.total.UnderReplicated++
 	}
 	if q.total.Oldest == 0 || m.Accepted < q.total.Oldest {
 		q.total.Oldest = m.Accepted

@@ -85,11 +85,11 @@ func loadSiteRecords(v *tables.View) map[string]siteRecords {
 		}
 
 		r.rebootDeadline = failover.RebootDeadline(v.Tables, d, now)
-		// The explanation refers to the designated copy's server by its
+		// The explanation refers to the failback copy's server by its
 		// member's name, if known.
 		if d.Failback != nil {
-			server := failover.ServerLabelForCopy(d.Designated())
-			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
+			server := failover.ServerLabelForCopy(d.FailbackCopy())
+			if m := v.Settings().Member(v.ServerOf(d.Name, d.FailbackCopy()).Member); m != nil {
 				server = m.Name
 			}
 			r.failbackObstacle = failover.FailbackObstacle(v.Tables, d, server, now)
@@ -219,7 +219,9 @@ func (srv *server) isPostfixFailing() bool {
 // HAProxy, as far as we know. It only considers root causes, because the
 // HAProxy check also fails when the active Dovecot is broken.
 func (srv *server) proxyMayWork() bool {
-	isProxyFault := func(f api.Finding) bool { return f.Kind == api.FindingProxyDown || f.Kind == api.FindingProxyMisleads }
+	isProxyFault := func(f api.Finding) bool {
+		return f.Kind == api.FindingProxyDown || f.Kind == api.FindingProxyMisrouting
+	}
 	return !srv.isHostDown() && !slices.ContainsFunc(srv.causes, isProxyFault)
 }
 

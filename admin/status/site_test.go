@@ -87,7 +87,7 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 			health: "degraded", reason: "m2: Postfix is not accepting mail", remedy: "mx2.test journalctl",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "the mail in Postfix gets no copies", faults: []siteFault{reportFindings("a", api.FindingSpoolUncopied)},
+			name: "the mail in Postfix gets no copies", faults: []siteFault{reportFindings("a", api.FindingQueueNotMirrored)},
 			health: "degraded", reason: "m1: the Postfix queue is not being mirrored", remedy: "mx1.test journalctl",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
@@ -113,12 +113,12 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 			readable: "Yes, but only through m1", failover: "No",
 		}, {
 			name:   "the active Dovecot is stopped",
-			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), reportFindings("b", api.FindingProxyMisleads), failReplication},
+			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), reportFindings("b", api.FindingProxyMisrouting), failReplication},
 			health: "critical", reason: "m1: Dovecot is not responding", remedy: "mx1.test systemctl restart dovecot",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name:   "the passive Dovecot has lost our settings",
-			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), reportFindings("a", api.FindingUncompared), failReplication},
+			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), reportFindings("a", api.FindingCompareFailed), failReplication},
 			health: "degraded", reason: "m2: Dovecot is missing mailraft's settings", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "No",
 		}, {
@@ -151,7 +151,7 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 			health: "degraded", reason: "m2: cannot write to the Dovecot mail disk", remedy: "mx2.test df -h",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "the servers cannot reach each other", faults: []siteFault{reportFindings("a", api.FindingUncompared), reportFindings("b", api.FindingUncompared)},
+			name: "the servers cannot reach each other", faults: []siteFault{reportFindings("a", api.FindingCompareFailed), reportFindings("b", api.FindingCompareFailed)},
 			health: "degraded", reason: "m1: settings and users cannot be compared", remedy: "mx1.test mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {

@@ -47,7 +47,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	}
 
 	if d.Failback != nil {
-		doc.Designated = d.Failback.Copy
+		doc.FailbackCopy = d.Failback.Copy
 	}
 
 	// A health record only applies while the copy has the address that was probed.

@@ -124,7 +124,7 @@ var changeTexts = map[ops.Op]string{
 	ops.Purge:         "was purged from the Safety Net",
 	ops.Cancel:        "was canceled",
 	ops.GiveUp:        "was declared lost",
-	ops.Forget:        "was forgotten",
+	ops.FlushCache:    "was forgotten",
 	ops.Shutdown:      "is shutting down with its server",
 	ops.Boot:          "is back after a reboot",
 	ops.Drain:         "is being drained",

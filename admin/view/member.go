@@ -57,7 +57,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Host:              m.Host,
 			State:             memberState(m, unreachableFor != 0),
 			UnreachableFor:    unreachableFor,
-			Reach:             reachability(m.ID, reports, b.Voters),
+			Reachability:      reachability(m.ID, reports, b.Voters),
 			Role:              api.RoleNonVoter,
 			Since:             m.Since,
 			Joined:            m.Joined,
@@ -126,16 +126,16 @@ func gapsBySuccessor(v *tables.View) map[mail.MemberID]*api.Gap {
 
 // reachability combines all the reports to determine whether any member can
 // reach member id. It returns:
-//   - ReachHeard if id sent a report, or another member reports being connected
+//   - Reachable if id sent a report, or another member reports being connected
 //     to it
-//   - ReachUnheard if neither is true, even though a majority of voters
+//   - Unreachable if neither is true, even though a majority of voters
 //     reported
 //   - "" if there are too few reports to tell
-func reachability(id mail.MemberID, reports api.Reports, voters []mail.MemberID) api.MemberReach {
+func reachability(id mail.MemberID, reports api.Reports, voters []mail.MemberID) api.Reachability {
 	var replies int
 	for from, r := range reports.ByMember {
 		if from == id || slices.Contains(r.Connected, id) {
-			return api.ReachHeard
+			return api.Reachable
 		}
 		if slices.Contains(voters, from) {
 			replies++
@@ -143,7 +143,7 @@ func reachability(id mail.MemberID, reports api.Reports, voters []mail.MemberID)
 	}
 
 	if replies > len(voters)/2 {
-		return api.ReachUnheard
+		return api.Unreachable
 	}
 	return ""
 }

@@ -72,7 +72,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		Origin:          m.Origin,
 		Request:         RequestID(m.Request),
 		Parent:          m.Parent,
-		FewHolders:      m.Risks.FewHolders,
+		UnderReplicated: m.Risks.UnderReplicated,
 		Acknowledged:    m.Status == tables.StatusAcknowledged,
 	}
 
@@ -88,19 +88,19 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		} else {
 			doc.RecipientsDone++
 		}
-		if r.State == tables.Failed || r.State == tables.Expired || r.State == tables.Undelivered {
+		if r.State == tables.Failed || r.State == tables.Expired || r.State == tables.ResubmitFailed {
 			doc.RecipientsFailed++
 		}
 		if r.Reply != nil && r.State != tables.Delivered && r.State != tables.Relayed {
-			doc.Reason = r.Reply.String()
+			doc.LastError = r.Reply.String()
 		}
 	}
 
 	switch {
 	case m.IsSuspended(tables.AsPoison):
-		doc.Reason = "poison: " + m.Suspension.Text
+		doc.LastError = "poison: " + m.Suspension.Text
 	case m.IsSuspended(tables.ByFilter):
-		doc.Reason = "quarantine: " + m.Suspension.Text
+		doc.LastError = "quarantine: " + m.Suspension.Text
 	}
 	return doc
 }
@@ -161,7 +161,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Notify:        m.RequestedDSN(r).Notify.String(),
 			ORCPT:         m.RequestedDSN(r).ORCPT,
 			To:            describeRedirect(m, r),
-			SentAgain:     resubmitted[r.Address],
+			ResubmitState: resubmitted[r.Address],
 		})
 	}
 

@@ -14,7 +14,7 @@ import (
 // patterns holds the compiled text conditions of an api.Filter, for use by a
 // Selection. A nil regexp matches everything.
 //
-// The filter's Words field is a free-text search, such as "anna@example.org
+// The filter's Search field is a free-text search, such as "anna@example.org
 // invoice". Words that look like addresses go in addressWords, and the rest in
 // terms.
 type patterns struct {
@@ -51,14 +51,14 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		sender:       compile(f.Sender, api.CompileAddress),
 		recipient:    compile(f.Recipient, api.CompileAddress),
 		user:         compile(f.User, api.CompileAddress),
-		reason:       compile(f.Reason, api.CompilePattern),
+		reason:       compile(f.ErrorMatch, api.CompilePattern),
 		addressWords: map[string]*regexp.Regexp{},
 		terms:        api.UnspacedParts(f.Subject),
 		subjectWords: api.SubjectWords(f.Subject),
 		subjectParts: api.UnspacedParts(f.Subject),
 	}
 
-	for word := range strings.FieldsSeq(f.Words) {
+	for word := range strings.FieldsSeq(f.Search) {
 		if api.IsAddress(word) {
 			p.addressWords[word] = compile(word, api.CompileAddress)
 		} else {

@@ -12,12 +12,12 @@ func TestMemberIsUnheardOnlyIfWholeQuorumCannotReachIt(t *testing.T) {
 	type byMember = map[mail.MemberID]api.MemberReport
 	cases := map[string]struct {
 		reports byMember
-		want    api.MemberReach
+		want    api.Reachability
 	}{
-		"it replies":      {reports: byMember{self: {}, other: {}}, want: api.ReachHeard},
-		"it is dead":      {reports: byMember{self: {}, witness: {}}, want: api.ReachUnheard},
+		"it replies":      {reports: byMember{self: {}, other: {}}, want: api.Reachable},
+		"it is dead":      {reports: byMember{self: {}, witness: {}}, want: api.Unreachable},
 		"we are cut off":  {reports: byMember{self: {}}},
-		"one link is cut": {reports: byMember{self: {}, witness: {Connected: []mail.MemberID{other}}}, want: api.ReachHeard},
+		"one link is cut": {reports: byMember{self: {}, witness: {Connected: []mail.MemberID{other}}}, want: api.Reachable},
 	}
 	for name, c := range cases {
 		if got := reachability(other, api.Reports{Self: self, ByMember: c.reports}, []mail.MemberID{self, other, witness}); got != c.want {

@@ -14,28 +14,27 @@ import (
 // time remaining. Its Counts exclude those of its shadow requests.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
 	doc := api.Request{
-		ID:            r.Name(),
-		State:         api.RequestState(r.State.String()),
-		OnBehalfOf:    n.Name(r.OnBehalfOf),
-		RequestFilter: requestFilter(r),
-		ResubmitTo:    r.ResubmitTo,
-		CorrelationID: r.Correlation,
-		Activation:    r.Activation,
-		// Again means that mail is sent even if the mailbox already has it.
-		Again:         r.AllowDuplicates,
-		Rate:          r.Rate,
-		Reason:        r.Reason,
-		By:            r.By,
-		Created:       r.Created,
-		Ended:         r.Ended,
-		BackPressure:  r.ByBackPressure,
-		StateReason:   r.StateReason,
-		StateBy:       r.StateBy,
-		RequestCounts: requestCounts(r, n),
-		Position:      r.Position(),
-		Scanned:       r.Scanned,
-		Parent:        RequestID(r.Parent),
-		Unresponsive:  n.Names(r.Unresponsive),
+		ID:              r.Name(),
+		State:           api.RequestState(r.State.String()),
+		OnBehalfOf:      n.Name(r.OnBehalfOf),
+		RequestFilter:   requestFilter(r),
+		ResubmitTo:      r.ResubmitTo,
+		CorrelationID:   r.Correlation,
+		Activation:      r.Activation,
+		AllowDuplicates: r.AllowDuplicates,
+		Rate:            r.Rate,
+		Reason:          r.Reason,
+		By:              r.By,
+		Created:         r.Created,
+		Ended:           r.Ended,
+		BackPressure:    r.ByBackPressure,
+		StateReason:     r.StateReason,
+		StateBy:         r.StateBy,
+		RequestCounts:   requestCounts(r, n),
+		Position:        r.Position(),
+		Scanned:         r.Scanned,
+		Parent:          RequestID(r.Parent),
+		Unresponsive:    n.Names(r.Unresponsive),
 	}
 
 	for _, id := range r.Children {
@@ -130,14 +129,12 @@ func requestFilter(r tables.Request) api.RequestFilter {
 		MessageID:  r.MessageID,
 		Start:      r.Start,
 		End:        r.End,
-		Returned:   r.Returned,
+		Bounced:    r.Bounced,
 		Unrestored: RequestID(r.UnrestoredRequest),
 	}
 }
 
 func requestCounts(r tables.Request, n Names) api.RequestCounts {
-	// Delivered includes Duplicates, which the mailbox already had, and
-	// Missing, which a search showed that it lacked.
 	total := api.RequestTotal{
 		Matched:    r.Counts.Matched,
 		Messages:   r.Counts.Messages,
@@ -145,7 +142,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		Bytes:      r.Counts.Bytes,
 		Delivered:  r.Counts.Delivered,
 		Duplicates: r.Counts.Duplicates,
-		Missing:    r.Counts.Missing,
+		Stored:     r.Counts.Stored,
 		Failed:     r.Counts.Failed,
 	}
 
@@ -159,16 +156,16 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 	}
 
 	// List the reasons why matching deliveries weren't resubmitted.
-	for _, l := range []api.LeftOut{
-		{Reason: api.LeftOutAlready, Count: r.Counts.AlreadySent - r.Counts.Underway}, // AlreadySent includes Underway
-		{Reason: api.LeftOutUnderway, Count: r.Counts.Underway},
-		{Reason: api.LeftOutMoved, Count: r.Counts.Moved},
-		{Reason: api.LeftOutGone, Count: r.Counts.Removed},
-		{Reason: api.LeftOutOutside, Count: r.Counts.Outside},
-		{Reason: api.LeftOutAlias, Count: r.Counts.Aliased},
+	for _, l := range []api.SkipCount{
+		{Reason: api.SkipAlreadySent, Count: r.Counts.AlreadySent - r.Counts.InProgress}, // AlreadySent includes InProgress
+		{Reason: api.SkipInProgress, Count: r.Counts.InProgress},
+		{Reason: api.SkipMoved, Count: r.Counts.Moved},
+		{Reason: api.SkipRemoved, Count: r.Counts.Removed},
+		{Reason: api.SkipExternal, Count: r.Counts.External},
+		{Reason: api.SkipAlias, Count: r.Counts.Aliased},
 	} {
 		if l.Count > 0 {
-			c.LeftOut = append(c.LeftOut, l)
+			c.Skipped = append(c.Skipped, l)
 		}
 	}
 
@@ -231,10 +228,9 @@ func scanProgress(v *tables.View, r tables.Request) float64 {
 	}
 	// Narrow the time range to the part that has mail, from the first match
 	// (r.First) to the database's last delivery. LastDelivery doesn't see
-	// bounced mail, so it's no guide for a request that selects those messages
-	// (r.Returned).
+	// bounced mail, so it's no guide for a request that selects those messages.
 	start, end := max(r.Start, r.First), r.End
-	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" && !r.Returned {
+	if d, ok := v.LastDelivery(r.Database, start, end); ok && r.Database != "" && !r.Bounced {
 		end = d.At
 	}
 	if r.Scanned || end <= start {

@@ -59,7 +59,7 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 	if err := s.checkNames(); err != nil {
 		return nil, err
 	}
-	if err := api.CheckInterval(f.Newer, f.Older, s.now); err != nil {
+	if err := api.CheckInterval(f.NewerThan, f.OlderThan, s.now); err != nil {
 		return nil, err
 	}
 	if err := api.CheckInterval(f.Start, f.End, s.now); err != nil {
@@ -88,7 +88,7 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 //
 // The selection ignores three conditions, which the caller must check itself.
 // One is f.IDs, because NewSelection would reject the ID of a message that no
-// longer exists. The others are f.Newer and f.Older, because a rejection record
+// longer exists. The others are f.NewerThan and f.OlderThan, because a rejection record
 // can have several timestamps.
 func NewTrackingSelection(v *tables.View, f api.Filter) (*Selection, error) {
 	f.IDs = nil
@@ -160,14 +160,14 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 	// its lifetime. CompletedAt is zero if it may still create more.
 	case s.Request != 0:
 		r, _ := s.view.Request(s.Request)
-		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0 /* index */, 0 /* n */)
+		first := mail.NewID(max(r.Created, s.NewerThan.Resolve(s.now)), 0 /* index */, 0 /* n */)
 		return stopAfter(s.view.Messages(first), r.CompletedAt())
 	default:
 		// Start at the earliest acceptance time wanted. We can't stop at
 		// s.Older in the same way, because an ID can be later than the
 		// acceptance time. That happens when a message to a large group is
 		// split into parts.
-		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0 /* index */, 0 /* n */))
+		return s.view.Messages(mail.NewID(s.NewerThan.Resolve(s.now), 0 /* index */, 0 /* n */))
 	}
 }
 
@@ -231,7 +231,7 @@ func (s *Selection) Match(m *tables.Message) bool {
 	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
-		!s.isTracking && !s.isWithin(m.Accepted, s.Newer, s.Older),
+		!s.isTracking && !s.isWithin(m.Accepted, s.NewerThan, s.OlderThan),
 		m.Content.Size < s.MinSize,
 		s.MaxSize != 0 && m.Content.Size > s.MaxSize,
 		s.Request != 0 && !slices.Contains(s.requests, m.Request),
@@ -274,8 +274,8 @@ func (s *Selection) matchMessageState(m *tables.Message) bool {
 			return m.Active()
 		case api.StateNoShadow:
 			return m.Active() && m.Shadow == 0
-		case api.StateFewHolders:
-			return m.Active() && m.Risks.FewHolders
+		case api.StateUnderReplicated:
+			return m.Active() && m.Risks.UnderReplicated
 		case api.StateLost:
 			return m.Lost()
 		}

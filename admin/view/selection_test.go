@@ -60,7 +60,7 @@ func TestSelectionIgnoresAddressQuoting(t *testing.T) {
 }
 
 func TestFilterLimitsWildcards(t *testing.T) {
-	for _, q := range []url.Values{{"words": {strings.Repeat("*a@x.test ", 9)}}, {"sender": {strings.Repeat("*a", 9)}}} {
+	for _, q := range []url.Values{{"search": {strings.Repeat("*a@x.test ", 9)}}, {"sender": {strings.Repeat("*a", 9)}}} {
 		if _, err := api.ParseFilter(q); err == nil {
 			t.Errorf("%v was accepted, want an error", q)
 		}

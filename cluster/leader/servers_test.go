@@ -85,7 +85,7 @@ func TestFindingsCauseNoFailover(t *testing.T) {
 	b := admintest.NewSite(t)
 	for range 10 {
 		b.Pass(10 * time.Second)
-		b.ReportServer("a", admintest.HealthyServer(api.FindingCertificateExpired, api.FindingProxyDown, api.FindingSelfTest))
+		b.ReportServer("a", admintest.HealthyServer(api.FindingCertificateExpired, api.FindingProxyDown, api.FindingSelfTestFailed))
 		b.ReportServer("b", admintest.HealthyServer())
 	}
 	if failOver(b, "b") == nil {

@@ -33,9 +33,9 @@ func TestRemovalWarnsAboutFoundContent(t *testing.T) {
 		defer stop()
 		store(t, r.Content, contentID(0))
 
-		unstored, err := r.FindUnstored(t.Context(), self)
-		if err != nil || len(unstored) != 1 {
-			t.Errorf("%d messages would be lost with their only holder, want 1; error: %v", len(unstored), err)
+		missing, err := r.FindMissingContent(t.Context(), self)
+		if err != nil || len(missing) != 1 {
+			t.Errorf("%d messages would be lost with their only holder, want 1; error: %v", len(missing), err)
 		}
 	})
 }

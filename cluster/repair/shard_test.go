@@ -116,9 +116,9 @@ func TestRemovalOnlyRisksContentAssignedToTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 5, inTwoShards).open()
 		defer stop()
-		unstored, err := r.FindUnstored(t.Context(), self)
-		if err != nil || len(unstored) != 3 {
-			t.Errorf("%d messages would be lost, want 3; error: %v", len(unstored), err)
+		missing, err := r.FindMissingContent(t.Context(), self)
+		if err != nil || len(missing) != 3 {
+			t.Errorf("%d messages would be lost, want 3; error: %v", len(missing), err)
 		}
 	})
 }

@@ -84,13 +84,13 @@ func createToken(s *session) error {
 		return usageError("--ttl: %w", err)
 	}
 	token, err := post[api.Token](s, "/v1/tokens", nil, &api.TokenRequest{
-		Role:     api.TokenRole(s.String("role")),
-		Replace:  s.String("replace"),
-		Consent:  s.String("confirm"),
-		Shard:    s.Int("shard"),
-		Witness:  s.Bool("witness"),
-		Uses:     s.Int("max-uses"),
-		Lifetime: mail.DurationOf(ttl),
+		Role:    api.TokenRole(s.String("role")),
+		Replace: s.String("replace"),
+		Confirm: s.String("confirm"),
+		Shard:   s.Int("shard"),
+		Witness: s.Bool("witness"),
+		MaxUses: s.Int("max-uses"),
+		TTL:     mail.DurationOf(ttl),
 	})
 	if err != nil {
 		return err
@@ -104,16 +104,16 @@ func createToken(s *session) error {
 
 // printToken prints a new token and the command to redeem it. replaced names
 // the member that is rejoining with an empty disk, or is empty for a new host.
-// A dry run creates no token, so it instead lists token.Unstored, the messages
+// A dry run creates no token, so it instead lists token.MissingContent, the messages
 // whose content only the replaced member has.
 func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
 		w.println("dry run: no token created")
-		printMissingContent(w, token.Unstored)
+		printMissingContent(w, token.MissingContent)
 		return
 	}
 
-	ttl := mail.FormatDuration(token.Lifetime.Std())
+	ttl := mail.FormatDuration(token.TTL.Std())
 	command := "mailraft boundary join"
 	if token.Role.IsClient() {
 		command = "mailraft boundary enroll"
@@ -122,7 +122,7 @@ func printToken(w screen, token api.Token, replaced string) {
 		w.printf("%s\n\nThis token lets %s rejoin with an empty data directory within %s. Once it rejoins, its old data directory will be rejected.\n",
 			token.Token, replaced, ttl)
 	} else {
-		w.printf("%s\n\nThis token can be used %s and expires in %s.\n", token.Token, countTimes(token.Uses), ttl)
+		w.printf("%s\n\nThis token can be used %s and expires in %s.\n", token.Token, countTimes(token.MaxUses), ttl)
 	}
 
 	w.printf("The token will not be shown again. Run this command on the other host and paste the token when prompted:\n\n  %s\n",
@@ -137,7 +137,7 @@ func listTokens(s *session) error {
 		noun:   "token",
 		header: "id\trole\tuses left\tvalid until\tcreated by",
 		row: func(_ mail.Time, k api.TokenInfo) cells {
-			return cells{k.ID, k.Role, k.Uses, k.Until, orDash(k.By)}
+			return cells{k.ID, k.Role, k.UsesLeft, k.Expires, orDash(k.By)}
 		},
 	})
 }

@@ -140,7 +140,7 @@ func boundaryClientCommand() *cli.Command {
 		newQuery("list", "list enrolled CLI clients", noArguments, listClients),
 		newChange("remove NAME", "revoke a CLI client's access immediately; it will need a new token to enroll again",
 			oneArgument, func(s *session) error {
-				req := api.ClientRequest{Stolen: s.Bool("compromised")}
+				req := api.ClientRequest{Compromised: s.Bool("compromised")}
 				return s.sendChange(apiPath("clients", s.argument, "remove"), nil, &req)
 			},
 			boolFlag("compromised", "if it has the client role, also revoke all tokens and all other clients with that role")),

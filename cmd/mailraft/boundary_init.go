@@ -97,7 +97,7 @@ func (s *setup) createBoundary(name string) (st api.Status, err error) {
 // with the command to run there. st is the new member's status.
 func (s *setup) inviteMembers(st api.Status) error {
 	result := s.result()
-	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{Uses: 2}, token: &result.MemberToken}}
+	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{MaxUses: 2}, token: &result.MemberToken}}
 	if s.Bool("with-witness") {
 		invitations = []invitation{
 			{hosts: "the other server", token: &result.MemberToken},
@@ -118,7 +118,7 @@ func (s *setup) inviteMembers(st api.Status) error {
 		}
 		*invited.token, result.Changed = t.Token, true
 		instructions += fmt.Sprintf("Run this command on %s and paste the token below when prompted (valid for %s):\n\n  %s\n\n%s\n\n",
-			invited.hosts, mail.FormatDuration(t.Lifetime.Std()), phrase.ShellCommand("mailraft boundary join", t.Address), t.Token)
+			invited.hosts, mail.FormatDuration(t.TTL.Std()), phrase.ShellCommand("mailraft boundary join", t.Address), t.Token)
 	}
 
 	s.hasChanged = result.Changed

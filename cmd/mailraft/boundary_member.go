@@ -28,11 +28,11 @@ func memberChangeCommand(op ops.Op, usage string, flags ...cli.Flag) *cli.Comman
 	return newChange(string(op)+" NAME", usage,
 		oneArgument, func(s *session) error {
 			req := api.MemberRequest{
-				Now:     s.Bool("now"),
-				Stolen:  s.Bool("compromised"),
-				Dead:    s.Bool("dead"),
-				Consent: s.String("confirm"),
-				Address: s.String("address"),
+				Now:         s.Bool("now"),
+				Compromised: s.Bool("compromised"),
+				Dead:        s.Bool("dead"),
+				Confirm:     s.String("confirm"),
+				Address:     s.String("address"),
 			}
 
 			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &req)

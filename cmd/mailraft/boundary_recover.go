@@ -98,7 +98,7 @@ const maxMissingContentRows = 10
 
 // printRecovery prints what the administrator needs to know before confirming:
 // where this member's Raft log ends, which messages it has no content for
-// (r.Unstored), and what we know about the members that the recovery removes
+// (r.MissingContent), and what we know about the members that the recovery removes
 // (r.Lost). In r, "active" means not yet delivered.
 func printRecovery(w screen, r recovery.Recovery) {
 	// r.Done is also set if an earlier run did the recovery, and has therefore
@@ -116,9 +116,9 @@ func printRecovery(w screen, r recovery.Recovery) {
 	uncertainEntries := countItems(int(r.LastIndex-r.CertainIndex), "entry")
 	t.addRow("possibly uncommitted", uncertainEntries+" with "+countItems(r.Uncertain, "message"))
 	t.addFieldf("messages", "%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active))
-	missing := countItems(len(r.Unstored), "message")
+	missing := countItems(len(r.MissingContent), "message")
 	t.addFieldf("content missing locally", "%s (%s), %s undelivered",
-		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredActive))
+		missing, formatSize(r.MissingContentBytes), formatCount(r.MissingContentActive))
 	t.Flush()
 
 	w.println()
@@ -140,7 +140,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 	}
 	t.Flush()
 
-	printMissingContent(w, r.Unstored)
+	printMissingContent(w, r.MissingContent)
 	w.println()
 	for _, text := range r.Warnings() {
 		w.println("- " + localizeTimes(text))
@@ -148,7 +148,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 }
 
 // printMissingContent lists the first few messages whose content may be lost.
-func printMissingContent(w screen, messages []api.Unstored) {
+func printMissingContent(w screen, messages []api.MissingContent) {
 	if len(messages) == 0 {
 		return
 	}

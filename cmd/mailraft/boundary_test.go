@@ -230,13 +230,13 @@ func (b *testBoundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCl
 	return nopCloser{strings.NewReader(body + strings.Repeat("x", 1000-len(body)))}, nil
 }
 
-// Unstored reports that the first active message is stored only on m3.
-func (b *testBoundary) Unstored(_ context.Context, but mail.MemberID) (list []api.Unstored, _ error) {
+// MissingContent reports that the first active message is stored only on m3.
+func (b *testBoundary) MissingContent(_ context.Context, but mail.MemberID) (list []api.MissingContent, _ error) {
 	v := b.f.View()
 	defer v.Close()
 	for m := range v.Messages(mail.ID{}) {
 		if but == m3 && m.Active() {
-			return []api.Unstored{{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: true}}, nil
+			return []api.MissingContent{{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: true}}, nil
 		}
 	}
 	return nil, nil
@@ -312,7 +312,7 @@ func (b *testBoundary) NewToken(_ context.Context, o api.TokenRequest) (string, 
 	if o.Replace != "" {
 		return "secret-for-" + o.Replace, nil
 	}
-	return fmt.Sprintf("secret-%s-%d", o.Role, o.Uses), nil
+	return fmt.Sprintf("secret-%s-%d", o.Role, o.MaxUses), nil
 }
 
 func (b *testBoundary) StateHash(context.Context) ([]api.MemberHash, error) {

@@ -139,7 +139,7 @@ func setConfig(s *session) error {
 }
 
 func (s *session) sendParameters(req api.ParameterRequest) error {
-	req.Consent = s.String("confirm")
+	req.Confirm = s.String("confirm")
 	return s.sendChange("/v1/parameters", nil, &req)
 }
 

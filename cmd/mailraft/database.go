@@ -138,7 +138,7 @@ func parseCopy(s *session, text string) (api.Copy, error) {
 // also sends --verify, --test-mailbox and --confirm if the command has them and
 // they were given.
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
-	req := api.DatabaseRequest{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
+	req := api.DatabaseRequest{Op: op, Name: s.argument, Copies: copies, Confirm: s.String("confirm")}
 	if s.IsSet("verify") {
 		req.Verify = new(s.Bool("verify"))
 	}
@@ -285,10 +285,8 @@ func showDatabase(s *session) error {
 	if d.TestMailbox != "" {
 		s.printf("a test message is sent to %s if a copy appears unable to store mail\n", d.TestMailbox)
 	}
-	// Users were moved off the designated copy temporarily, for example while
-	// its server rebooted.
-	if d.Designated != "" {
-		s.printf("users will fail back to designated copy %s when it is ready; see: mailraft status\n", d.Designated)
+	if d.FailbackCopy != "" {
+		s.printf("users will fail back to copy %s when it is ready; see: mailraft status\n", d.FailbackCopy)
 	}
 	if d.Suspended != nil {
 		s.printf("automatic activation was %s\n", suspensionText(one.Time, d.Suspended))

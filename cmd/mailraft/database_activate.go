@@ -65,15 +65,11 @@ func changeMailboxServer(s *session, host string, op ops.Op) error {
 // printActivation describes the outcome of "database activate".
 func printActivation(w screen, a *api.Activation) {
 	switch {
-	// While a server reboots, its users are moved to another copy, and they
-	// later return to their usual (designated) one. Activating the copy that
-	// they're on in the meantime only makes it the designated copy, so that
-	// they stay there. Nothing is resubmitted.
-	case a.IsDesignation && a.DryRun:
-		w.printf("dry run: copy %s of %s is already active and would become the designated copy\n", a.Copy, a.Database)
+	case a.CancelsFailback && a.DryRun:
+		w.printf("dry run: copy %s of %s is already active and the failback would be canceled\n", a.Copy, a.Database)
 		return
-	case a.IsDesignation:
-		w.printf("%s: copy %s is already active and is now the designated copy\n", a.Database, a.Copy)
+	case a.CancelsFailback:
+		w.printf("%s: copy %s is already active and the failback is canceled\n", a.Database, a.Copy)
 		return
 	}
 

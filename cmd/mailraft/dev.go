@@ -67,7 +67,7 @@ func runDev(s *session) error {
 		Witness:  s.Bool("witness"),
 		SMTPPort: s.Int("smtp-port"),
 		Domain:   s.String("domain"),
-		FrontEnd: s.Bool("frontend"),
+		Frontend: s.Bool("frontend"),
 		// Give DB1 a second copy, b, to fail over to.
 		StandbyCopy:  true,
 		Params:       devParams,
@@ -144,8 +144,8 @@ func describeDev(w io.Writer, dir string, d loopback.Description) error {
 	for _, m := range d.Members {
 		addServer(m.Name, m)
 	}
-	if d.FrontEnd != nil {
-		addServer("frontend", *d.FrontEnd)
+	if d.Frontend != nil {
+		addServer("frontend", *d.Frontend)
 	}
 	if err := t.Flush(); err != nil {
 		return err

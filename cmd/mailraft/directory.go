@@ -143,7 +143,7 @@ func domainKind() objectKind[api.Domain] {
 			clearableFlag("database", "`NAME` of the mailbox database for addresses that are not in the directory"),
 			boolFlag("any-mailbox", "accept every local part as a mailbox"),
 			boolFlag("verify", "verify unlisted recipients with the mailbox server or next hop"),
-			boolFlag("has-list", "relay mail only for recipients listed in the directory, as a backup MX should"),
+			boolFlag("listed-only", "relay mail only for recipients listed in the directory, as a backup MX should"),
 			clearableFlag("delimiters", "recipient delimiter `CHARACTERS`, such as +-, or none; default: +"),
 			stringFlag("next-hop",
 				"`URL` to relay to: smtp://HOST:PORT, mx: for the recipient domain's MX records, or mx:DOMAIN for another domain's"),
@@ -162,12 +162,12 @@ func domainKind() objectKind[api.Domain] {
 			}
 			if s.IsSet("database") {
 				d.Kind = api.Accepted
-				d.NextHop, d.HasList = "", false
+				d.NextHop, d.ListedOnly = "", false
 				d.Database = s.String("database")
 			}
 			setFromFlag(s, "any-mailbox", &d.AnyMailbox)
 			setFromFlag(s, "verify", &d.Verify)
-			setFromFlag(s, "has-list", &d.HasList)
+			setFromFlag(s, "listed-only", &d.ListedOnly)
 			setFromFlag(s, "delimiters", &d.Delimiters)
 
 			hasMailboxes := s.IsSet("database") || s.Bool("any-mailbox")
@@ -339,5 +339,5 @@ func flushRecipientCache(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.sendChange("/v1/recipients/forget", nil, &api.RecipientsRequest{Addresses: names})
+	return s.sendChange("/v1/recipients/flush-cache", nil, &api.RecipientsRequest{Addresses: names})
 }

@@ -86,7 +86,7 @@ func importFile(s *session) error {
 		Database: s.String("database"),
 		Force:    s.Bool("force"),
 		Prune:    s.Bool("prune"),
-		Consent:  s.String("confirm"),
+		Confirm:  s.String("confirm"),
 	}
 
 	// Importing an export can reroute mail, and whoever maintains an address

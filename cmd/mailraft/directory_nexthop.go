@@ -79,7 +79,7 @@ func putNextHop(s *session, req *api.DirectoryRequest, h api.NextHop) error {
 	setFromFlag(s, "ip-version", &h.IPVersion)
 	setFromFlag(s, "recipients-max", &h.MaxRecipients)
 	setFromFlag(s, "messages-max", &h.MaxMessages)
-	setFromFlag(s, "helo-name", &h.Hello)
+	setFromFlag(s, "helo-name", &h.HELOName)
 	setFromFlag(s, "no-dsn", &h.NoDSN)
 
 	req.NextHops = []api.NextHop{h}

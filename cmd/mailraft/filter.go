@@ -50,12 +50,6 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 
 // flagName returns the name of the command-line flag for an API filter.
 func flagName(filter string) string {
-	switch filter {
-	case "words":
-		return "search"
-	case "older", "newer":
-		return filter + "-than"
-	}
 	return strings.ReplaceAll(filter, "_", "-")
 }
 

@@ -102,14 +102,14 @@ func hostCommand() *cli.Command {
 			confirmFlag("member", "this host immediately becomes a standalone server, without any mail still held elsewhere"), verbose),
 		hide(newCommand("reconcile-queue",
 			"set aside queued mail that the other server has taken over\n"+
-				"Runs at boot as mailraft-fence.service, before Postfix starts, and waits up to 30 seconds for the other server.\n\n"+
+				"Runs at boot as mailraft-reconcile-queue.service, before Postfix starts, and waits up to 30 seconds for the other server.\n\n"+
 				example("mailraft host reconcile-queue"),
 			sessionAction(noArguments, func(s *session) error { return daemon.ReconcileQueue(s.ctx, newLogger("host", "info", false)) }))),
-		hide(newCommand("hand-over",
+		hide(newCommand("handover",
 			"switch over to the other server at shutdown, if it is ready\n"+
 				"Runs when mailraft-handover.service stops, and gives up after 22 seconds unless it is making progress. "+
 				"It does nothing unless this host is shutting down.\n\n"+
-				example("mailraft host hand-over"),
+				example("mailraft host handover"),
 			connectedAction(noArguments, func(s *session) error {
 				s.client.Administrator = "mailraft-handover.service"
 				return daemon.HandOver(s.ctx, daemon.Options{Member: s.client, Logger: newLogger("host", "info", false /* asJSON */)})

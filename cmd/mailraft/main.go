@@ -25,7 +25,7 @@
 //     parameters (often nil) and a request. The current user, --dry-run and
 //     --reason are added to the request automatically.
 //   - Some changes that could lose or duplicate mail need --confirm NAME, which
-//     API requests carry as Consent. --now skips the graceful steps before a
+//     API requests carry as Confirm. --now skips the graceful steps before a
 //     change. The strings passed to confirmFlag and nowFlag are fragments of
 //     their help text.
 //   - A selection is the set of query parameters, built from filter flags and

@@ -68,7 +68,7 @@ var messageListing = listing[api.Message]{
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone-m.RecipientsFailed, m.RecipientsTotal)
 		return cells{
 			m.ID, formatMessageState(m), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
-			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.Reason),
+			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.LastError),
 		}
 	},
 }
@@ -214,7 +214,7 @@ func printMessage(w screen, m *api.Message) {
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent)
 	}
-	if m.FewHolders {
+	if m.UnderReplicated {
 		line("Risk", "accepted with too few holders")
 	}
 	t.Flush()
@@ -336,7 +336,7 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				Database: s.String("to-database"),
 				To:       s.String("to"),
 				Text:     s.String("text"),
-				Consent:  s.String("confirm"),
+				Confirm:  s.String("confirm"),
 			}
 			if req.IDs, err = parseIDs(q["id"]); err != nil {
 				return err

@@ -22,7 +22,7 @@ func (s *session) parseMoment(name string) (api.Moment, error) {
 	// Earlier is also safer for --data-through, since everything after it is
 	// resubmitted.
 	edge := api.EdgeStart
-	if name == "end" || name == flagName("older") {
+	if name == "end" || name == "older-than" {
 		edge = api.EdgeEnd
 	}
 	m, err := api.ParseLocalMoment(text, time.Now(), edge)

@@ -153,7 +153,7 @@ func describeCommand(b *strings.Builder, c *cli.Command, name string, seen map[s
 				own = append(own, f)
 			}
 		}
-		if lookupFlag(c.Flags, "reason-match") != nil {
+		if lookupFlag(c.Flags, "error-match") != nil {
 			usage += " [FILTER…]"
 		}
 		b.WriteString("\n")

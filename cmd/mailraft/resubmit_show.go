@@ -16,7 +16,7 @@ import (
 //
 // A request matches past deliveries, each of one message to one recipient, and
 // all its counts except Messages and Bytes are in that unit. It either skips a
-// delivery (LeftOut) or sends it in a new message, after which it's delivered
+// delivery or sends it in a new message, after which it's delivered
 // or fails.
 //
 // An api.Request's own counts (RequestCounts) exclude its shadow requests. An
@@ -126,9 +126,9 @@ func progressText(request *api.OneRequest) string {
 	if total.Delivered > 0 {
 		text += " (" + duplicateCheckText(request) + ")"
 	}
-	skipped := request.CountLeftOut()
+	skipped := request.CountSkipped()
 	for _, shadow := range request.Shadows {
-		skipped += shadow.CountLeftOut()
+		skipped += shadow.CountSkipped()
 	}
 	if skipped > 0 {
 		text += fmt.Sprintf(", %s skipped", formatCount(skipped))
@@ -150,16 +150,13 @@ func progressText(request *api.OneRequest) string {
 // stored, were already in the mailbox, or weren't checked.
 func duplicateCheckText(request *api.OneRequest) string {
 	c := &request.Total
-	// Again is set by --allow-duplicates.
-	if request.Again && c.Duplicates == 0 {
+	if request.AllowDuplicates && c.Duplicates == 0 {
 		return formatCount(c.Delivered) + " stored without a duplicate check"
 	}
 
-	// Missing counts the deliveries for which the mailbox was checked and
-	// didn't have the message, so it was stored.
 	var parts []string
-	if c.Missing > 0 || c.Duplicates > 0 {
-		parts = append(parts, formatCount(c.Missing)+" stored", formatCount(c.Duplicates)+" already in the mailbox")
+	if c.Stored > 0 || c.Duplicates > 0 {
+		parts = append(parts, formatCount(c.Stored)+" stored", formatCount(c.Duplicates)+" already in the mailbox")
 	}
 	if c.Unchecked() > 0 {
 		parts = append(parts, formatCount(c.Unchecked())+" not checked for duplicates")
@@ -175,8 +172,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	field("Request", request.ID)
 	field("State", stateText(&request.Request))
 	field("Selection", filterText(request.RequestFilter))
-	// Returned selects mail that bounced in the interval, rather than delivered mail.
-	if request.Returned {
+	if request.Bounced {
 		field("Bounced", intervalText(request.RequestFilter))
 	} else {
 		field("Delivered", intervalText(request.RequestFilter))
@@ -186,7 +182,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	fieldf("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
 	field("Ended", request.Ended)
 	field("Correlation ID", request.CorrelationID)
-	if request.Again {
+	if request.AllowDuplicates {
 		field("Duplicates", "mail is stored even if it is already in the mailbox")
 	}
 	if request.Rate > 0 {
@@ -247,10 +243,10 @@ func printCounts(w screen, c *api.RequestCounts) {
 		t.Flush()
 	}
 
-	if len(c.LeftOut) > 0 {
+	if len(c.Skipped) > 0 {
 		w.println()
 		t := newTable(w, "skipped\treason")
-		for _, x := range c.LeftOut {
+		for _, x := range c.Skipped {
 			t.addRow(formatCount(x.Count), string(x.Reason)+phrase.Prefix(": ", skipReasonTexts[x.Reason]))
 		}
 		t.Flush()
@@ -262,7 +258,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		w.printf("to send this mail to its owner: %s\n", api.AliasResubmitCommand(a))
 	}
 	if c.Failed > 0 {
-		w.println("\nto list failed messages: mailraft message list --state undelivered")
+		w.println("\nto list failed messages: mailraft message list --state resubmit-failed")
 	}
 
 	for i, g := range c.Gaps {
@@ -274,13 +270,13 @@ func printCounts(w screen, c *api.RequestCounts) {
 }
 
 // skipReasonTexts explains each reason for skipping a recipient.
-var skipReasonTexts = map[api.LeftOutReason]string{
-	api.LeftOutAlready:  "this request already resubmits the message to the same mailbox",
-	api.LeftOutUnderway: "another request is resubmitting the message",
-	api.LeftOutMoved:    "the mailbox has moved to another database",
-	api.LeftOutGone:     "the mailbox no longer exists",
-	api.LeftOutOutside:  "the recipient is not a mailbox in this cluster",
-	api.LeftOutAlias:    "the address is now an alias and may belong to someone else",
+var skipReasonTexts = map[api.SkipReason]string{
+	api.SkipAlreadySent: "this request already resubmits the message to the same mailbox",
+	api.SkipInProgress:  "another request is resubmitting the message",
+	api.SkipMoved:       "the mailbox has moved to another database",
+	api.SkipRemoved:     "the mailbox no longer exists",
+	api.SkipExternal:    "the recipient is not a mailbox in this cluster",
+	api.SkipAlias:       "the address is now an alias and may belong to someone else",
 }
 
 func printPlan(w screen, p *api.Plan) {

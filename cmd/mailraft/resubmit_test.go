@@ -43,9 +43,9 @@ func TestInterruptedWatchSaysHowToCancelTheRequest(t *testing.T) {
 
 func TestProgressCountsDeliveriesSkippedByShadowRequests(t *testing.T) {
 	var request api.OneRequest
-	request.LeftOut = []api.LeftOut{{Reason: api.LeftOutGone, Count: 1}}
+	request.Skipped = []api.SkipCount{{Reason: api.SkipRemoved, Count: 1}}
 	request.Shadows = make([]api.Request, 1)
-	request.Shadows[0].LeftOut = []api.LeftOut{{Reason: api.LeftOutMoved, Count: 2}, {Reason: api.LeftOutAlready, Count: 4}}
+	request.Shadows[0].Skipped = []api.SkipCount{{Reason: api.SkipMoved, Count: 2}, {Reason: api.SkipAlreadySent, Count: 4}}
 
 	if got := progressText(&request); !strings.Contains(got, ", 3 skipped") {
 		t.Errorf("got %q, want 3 skipped", got)

@@ -41,7 +41,7 @@ func purgeMail(s *session) error {
 		return err
 	}
 	// The value of --confirm is the cluster's name.
-	req := api.PurgeRequest{Consent: s.String("confirm"), Retained: s.String("retained")}
+	req := api.PurgeRequest{Confirm: s.String("confirm"), Retained: s.String("retained")}
 	return s.sendChange("/v1/safetynet/purge", q, &req)
 }
 
@@ -111,7 +111,7 @@ func printDiskUsage(w screen, list api.CoverageList) {
 	var projected int64
 	for _, c := range list.Items {
 		d := c.Disk
-		t.addRow(c.Database, c.Deliveries, d.Undelivered,
+		t.addRow(c.Database, c.Deliveries, d.ResubmitFailed,
 			formatAge(list.Time, d.Oldest), formatAge(list.Time, d.Newest),
 			formatSize(d.Bytes), formatSize(d.HourBytes), formatSize(d.Projected))
 		projected += d.Projected

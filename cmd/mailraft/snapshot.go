@@ -247,9 +247,9 @@ func restoreBackup(s *session) error {
 		"created cluster %s (%s) from the backup taken at %s: %s, %s undelivered; its first member is %s (queue database ID %s).\n",
 		r.Name, r.Boundary, formatTime(r.Backup.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
 		r.Member, r.MemberID)
-	if r.Unstored > 0 {
+	if r.MissingContent > 0 {
 		s.printf("the content of %s was not in the backup; see: mailraft message list --state %s\n",
-			countItems(r.Unstored, "message"), api.StateLost)
+			countItems(r.MissingContent, "message"), api.StateLost)
 	}
 	if r.Backup.WithoutSafetyNet {
 		s.println("all mail is now in shard 1; mail delivered before the backup cannot be resubmitted")

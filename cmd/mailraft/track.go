@@ -43,7 +43,7 @@ func trackMessages(s *session) error {
 	maps.Copy(q, flags)
 
 	// Given only a queue ID or a <Message-ID>, show that message's events,
-	// which come from /v1/track. Treat anything else as a search, which uses
+	// which come from /v1/tracking/events. Treat anything else as a search, which uses
 	// /v1/tracking.
 	isOnlyTerm := len(flags) == 0 && len(strings.Fields(text)) == 1
 	switch {
@@ -54,7 +54,7 @@ func trackMessages(s *session) error {
 		return searchTracking(s, q)
 	}
 
-	return printList(s, "/v1/track", q, listing[api.Event]{
+	return printList(s, "/v1/tracking/events", q, listing[api.Event]{
 		noun:   "event",
 		header: eventHeader,
 		row:    eventRow,
@@ -135,7 +135,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}
 	}
-	result += phrase.Prefix(", resubmitted: ", string(r.SentAgain))
+	result += phrase.Prefix(", resubmitted: ", string(r.ResubmitState))
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}

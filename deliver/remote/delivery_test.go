@@ -344,7 +344,7 @@ func TestNoticeHopRejectionOfNullSenderIsDeferred(t *testing.T) {
 		t.Run(c.step+" "+c.reply, func(t *testing.T) {
 			f := &fakeServer{script: script{c.step: c.reply}}
 			a := newRelayAttempt("smtp://"+f.listen(t), "a@x.test")
-			a.ReversePath, a.NullSender, a.ToNoticeHop = "", true, true
+			a.ReversePath, a.NullSender, a.ToNotificationHop = "", true, true
 			wantResults(t, send(t, newTransport(t), a), c.want)
 		})
 	}

@@ -75,7 +75,7 @@ func TestNoSmallerTransactionAfterFinalStepIsVetoed(t *testing.T) {
 
 func TestConfiguredSettingsOfNextHop(t *testing.T) {
 	f := &fakeServer{extensions: "DSN"}
-	tr := transportWith(t, directory.NextHop{MaxRecipients: 2, MaxMessages: 1, Hello: "out.example", NoDSN: true, IPVersion: 4})
+	tr := transportWith(t, directory.NextHop{MaxRecipients: 2, MaxMessages: 1, HELOName: "out.example", NoDSN: true, IPVersion: 4})
 	a := newAttempt("smtp://"+f.listen(t), makeRecipients(4)...)
 	a.EnvelopeID = "Q1"
 	wantResults(t, send(t, tr, a), repeatCode("250", 4))

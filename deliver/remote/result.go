@@ -149,14 +149,14 @@ func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
 	}
 	r = softenRejection(r, d.target)
 
-	// ToNoticeHop means that this is one of our own DSNs, going to the server
-	// set in notice-next-hop. A DSN that bounces is silently dropped, and a
+	// ToNotificationHop means that this is one of our own DSNs, going to the server
+	// set in notification-next-hop. A DSN that bounces is silently dropped, and a
 	// server that rejects one for policy reasons (X.7.X, RFC 3463) before
 	// seeing the content is probably rejecting them all. Defer it instead, so
 	// that the problem shows up in the status. The same goes for any rejection
 	// of MAIL, except for the message's size.
 	rejectsSender := len(d.sentIndexes) == 0 && r.Permanent() && r.Code != 552 && r.Enhanced != "5.3.4"
-	if d.attempt.ToNoticeHop && (rejectsSender || strings.HasPrefix(r.Enhanced, "5.7.")) {
+	if d.attempt.ToNotificationHop && (rejectsSender || strings.HasPrefix(r.Enhanced, "5.7.")) {
 		r = *mail.Replyf(451, "4.7.1", "%s", r.String())
 	}
 	return deliver.RecipientResult{Reply: r, Remote: d.serverName}

@@ -109,7 +109,7 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 		conn:           &conn{Conn: raw},
 		target:         to,
 		serverName:     to.serverName(raw),
-		helloName:      cmp.Or(to.settings.Hello, t.Host),
+		helloName:      cmp.Or(to.settings.HELOName, t.Host),
 		opened:         time.Now(),
 		tlsDescription: describePlaintext("off"),
 	}

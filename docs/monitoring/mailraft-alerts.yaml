@@ -22,7 +22,7 @@ groups:
 
       # The next four rules only apply when mailraft runs behind Postfix. They identify the cause of the two alerts above.
       - alert: MailraftMailUnreadable
-        expr: min by (job) (mailraft_answer{question="readable"}) == 0
+        expr: min by (job) (mailraft_service_status{check="readable"}) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -30,7 +30,7 @@ groups:
           description: Run `mailraft status` on a member to see the cause and a suggested fix.
 
       - alert: MailraftNoFailover
-        expr: min by (job) (mailraft_answer{question="failover"}) == 0
+        expr: min by (job) (mailraft_service_status{check="failover"}) == 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -73,8 +73,8 @@ tests:
     input_series:
       - {series: 'mailraft_health{job="mailraft",instance="m1"}', values: 0x30}
       - {series: 'mailraft_server_silent{job="mailraft",instance="m1",server="m2"}', values: 0 1 1 1 0x5 1x20}
-      - {series: 'mailraft_answer{job="mailraft",instance="m1",question="failover"}', values: 1 0 0 0 1x5 0x20}
-      - {series: 'mailraft_answer{job="mailraft",instance="m1",question="readable"}', values: 1 0.5 0.5 0.5 1x15 0x10}
+      - {series: 'mailraft_service_status{job="mailraft",instance="m1",check="failover"}', values: 1 0 0 0 1x5 0x20}
+      - {series: 'mailraft_service_status{job="mailraft",instance="m1",check="readable"}', values: 1 0.5 0.5 0.5 1x15 0x10}
       - {series: 'mailraft_server_finding{job="mailraft",instance="m1",server="m1",kind="dovecot-down"}', values: _x20 1x10}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[9m])', eval_time: 9m, exp_samples: []}

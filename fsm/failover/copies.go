@@ -93,7 +93,7 @@ func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 		}
 		e.Copies = slices.DeleteFunc(e.Copies, func(x tables.Copy) bool { return x.Name == name })
 		// Cancel any failback to this copy.
-		if name == e.Designated() {
+		if name == e.FailbackCopy() {
 			e.Failback = nil
 		}
 	}

@@ -37,7 +37,7 @@
 //     catch-up, replication clears its backlog. Users are then locked out for a
 //     final sync. Two copies are partners if the program that replicates them
 //     takes part in this.
-//   - A failback is the switchover that returns users to the designated copy,
+//   - A failback is the switchover that returns users to their usual copy,
 //     the one they were on before its server rebooted or was reverted.
 //   - Resubmission starts before the data-through time by the copy's lag, a
 //     deliberate replication delay, plus its slack, a safety margin.

@@ -126,7 +126,7 @@ func Rate(s StandbyState) (r Rating) {
 	add(has(tables.FindingUserList, tables.FindingLookupSlow), "Dovecot on SERVER cannot list its users.")
 	add(has(tables.FindingDovecotPort), "Dovecot on SERVER is not responding on one or more ports.")
 	add(has(tables.FindingCertificateExpired), "A certificate on SERVER is not valid.")
-	add(has(tables.FindingProxyDown, tables.FindingProxyMisleads), "Mail clients would be unable to connect through HAProxy on SERVER.")
+	add(has(tables.FindingProxyDown, tables.FindingProxyMisrouting), "Mail clients would be unable to connect through HAProxy on SERVER.")
 	add(has(tables.FindingPostfixDown, tables.FindingPostfixDefers), "Postfix on SERVER would be unable to accept mail.")
 
 	level = Problem{Grade: Impaired}
@@ -135,7 +135,7 @@ func Rate(s StandbyState) (r Rating) {
 	add(s.HasFailedMailboxes, "Some or all mailboxes on SERVER are not being replicated, so users would be missing mail or recent changes.")
 	add(s.IsBehind, "Some or all mailboxes on SERVER are behind, so users would be missing recent changes.")
 	add(has(tables.FindingUserReplication), "MariaDB on SERVER is not replicating, so its passwords may be out of date.")
-	add(has(tables.FindingSelfTest), "The self-test failed on SERVER, so users may receive duplicates.")
+	add(has(tables.FindingSelfTestFailed), "The self-test failed on SERVER, so users may receive duplicates.")
 	add(has(tables.FindingPostfixBypass), "Postfix on SERVER bypasses mailraft.")
 	add(s.Differs, "The servers differ, so some users may see different behavior.")
 
@@ -204,7 +204,7 @@ func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables
 	// most recent result.
 	var comparedAt mail.Time
 	for _, r := range slices.DeleteFunc(servers, isSilent) {
-		s.IsUncompared = s.IsUncompared || r.Report.Has(tables.FindingUncompared)
+		s.IsUncompared = s.IsUncompared || r.Report.Has(tables.FindingCompareFailed)
 		if c := r.Report.Comparison; c != nil && c.At > comparedAt {
 			comparedAt, s.Differs = c.At, c.Count > 0
 		}
@@ -217,7 +217,7 @@ func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables
 	isActiveBroken := active.Users == tables.UsersFailed || active.Has(tables.FindingDovecotPort, tables.FindingDovecotSettings)
 	if isActiveBroken || !t.HealthOf(d, d.Active).Healthy {
 		s.Report.Findings = slices.DeleteFunc(s.Report.Findings, func(f tables.Finding) bool {
-			return f.Kind == tables.FindingProxyDown || f.Kind == tables.FindingProxyMisleads
+			return f.Kind == tables.FindingProxyDown || f.Kind == tables.FindingProxyMisrouting
 		})
 	}
 }

@@ -247,7 +247,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	// The link between partners can be stored on either copy, so clear both
 	// before recording the latest one.
 	r.Partner, d.ReplicationOf(source).Partner = "", ""
-	if c.Run.Prepares {
+	if c.Run.SupportsSwitchover {
 		r.Partner = source
 	}
 	r.Failures, r.Failed = c.Failures, nil

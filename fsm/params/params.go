@@ -53,7 +53,7 @@ type Params struct {
 	RequestRetention             time.Duration
 	RetrySchedule                string        // comma-separated delays; see Schedule
 	AlertAddress                 string        // empty disables email alerts
-	NoticeNextHop                string        // next hop for DSNs and alerts; if empty, the directory routes them
+	NotificationNextHop          string        // next hop for DSNs and alerts; if empty, the directory routes them
 	TrackingHoldTime             time.Duration // zero disables message tracking
 	TrackingSubjects             bool
 }
@@ -261,7 +261,7 @@ var Parameters = bindFields([]Parameter{
 		constraint:  constraint{text: "an email address, or empty", parse: validAddress},
 	},
 	{
-		Name:        "notice-next-hop",
+		Name:        "notification-next-hop",
 		SinceFormat: 1,
 		Doc:         "next hop for all bounces, other DSNs and alerts, regardless of recipient",
 		constraint:  constraint{text: "a next hop such as smtp://127.0.0.1:25, or empty", parse: validNextHop},

@@ -84,8 +84,8 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
-	a.risks.FewHolders = !settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds)
-	if a.risks.FewHolders && p.RequiresShadow() {
+	a.risks.UnderReplicated = !settings.HasEnoughHolders(settings.Member(s.Primary).Shard, holds)
+	if a.risks.UnderReplicated && p.RequiresShadow() {
 		return a, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 	}
 
@@ -193,7 +193,7 @@ func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
 func resolveEnvelope(t *tables.Tx, m *tables.Message) {
 	var lookup directory.Lookup = t.Tables
 	relay := m.Envelope.Relay
-	if !m.Origin.IsZero() { // our own DSNs may be relayed to any address, through notice-next-hop if it's set
+	if !m.Origin.IsZero() { // our own DSNs may be relayed to any address, through notification-next-hop if it's set
 		lookup, relay = t.DSNDirectory(), true
 	}
 	// One log entry expands at most RecipientsPerRow group members. The

@@ -58,7 +58,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Result {
 //     another member may have the content.
 //  2. There's no shadow server. We don't choose one until the primary server is
 //     settled.
-//  3. FewHolders: too few members had the content. Members fetch content on
+//  3. UnderReplicated: too few members had the content. Members fetch content on
 //     their own, so we only check whether enough of them have it now.
 func repairMessage(t *tables.Tx, m *tables.Message) {
 	if m.Risks.NoOwner {
@@ -76,8 +76,8 @@ func repairMessage(t *tables.Tx, m *tables.Message) {
 		}
 	}
 
-	if m.Risks.FewHolders {
-		m.Risks.FewHolders = !t.Settings().HasEnoughHolders(m.Shard, func(id mail.MemberID) bool {
+	if m.Risks.UnderReplicated {
+		m.Risks.UnderReplicated = !t.Settings().HasEnoughHolders(m.Shard, func(id mail.MemberID) bool {
 			mb, ok := t.Member(id)
 			return ok && mb.HasContent(m)
 		})

@@ -81,7 +81,7 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		// Reroute the recipients whose destination has changed in the
 		// directory. hasMoved then recognizes outcomes from the old
 		// destination, so that failures there don't count.
-		rerouteUndelivered(t, e.Message, r.Outcomes)
+		rerouteResubmitFailed(t, e.Message, r.Outcomes)
 	}
 
 	// Failures are recorded together with their DSN or not at all, so check
@@ -249,12 +249,12 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		return
 	}
 
-	// We had recorded this delivery as a failed resubmission (Undelivered) or
-	// bounced it (IsReturned). A resubmit request may be waiting for a member
+	// We had recorded this delivery as a failed resubmission (ResubmitFailed) or
+	// bounced it (IsBounced). A resubmit request may be waiting for a member
 	// to come back and send it again, which is no longer necessary. The request
 	// finds the delivery by r.Done, so cancel before finishRecipient changes
 	// that.
-	if r.State == tables.Undelivered || r.IsReturned() {
+	if r.State == tables.ResubmitFailed || r.IsBounced() {
 		cancelResubmitWaits(t, m, o.Recipient)
 	}
 
@@ -343,7 +343,7 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 }
 
 // applyFailure records a final failure. The report must have passed
-// admitFailures. A failed resubmission becomes Undelivered instead, which keeps
+// admitFailures. A failed resubmission becomes ResubmitFailed instead, which keeps
 // it in the Safety Net for a later request. If an activation may have left the
 // user without the message, the recipient is also marked Unrestored.
 func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
@@ -354,7 +354,7 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 		r.State = tables.Expired
 	}
 	if m.Request != 0 {
-		r.State, kind = tables.Undelivered, tables.EventResubmitFail
+		r.State, kind = tables.ResubmitFailed, tables.EventResubmitFail
 		recordUnrestored(t, m, r)
 	}
 	m.RecordEvent(attemptEvent(t, kind, by, r, o))

@@ -84,11 +84,11 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	// route would send it outside the organization.
 	lookup := directory.ForResolved(t, to.IsSubaddress)
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
-	// Apart from resubmissions, only DSNs have an Origin. If notice-next-hop is
+	// Apart from resubmissions, only DSNs have an Origin. If notification-next-hop is
 	// set, they use a directory that contains nothing but a default route to
 	// that server, so they must be allowed to take it.
 	isDSN := !m.Origin.IsZero()
-	if isDSN && t.Params().NoticeNextHop != "" {
+	if isDSN && t.Params().NotificationNextHop != "" {
 		lookup, hadOwnDomain = t.DSNDirectory(), false
 	}
 	current, hasDestination := directory.Relocate(lookup, to.Address, hadOwnDomain)
@@ -134,12 +134,12 @@ func isSameAddress(a, b string) bool {
 	return a == b || directory.AddressKey(a) == directory.AddressKey(b)
 }
 
-// rerouteUndelivered reroutes the recipients of unsuccessful outcomes, in case
+// rerouteResubmitFailed reroutes the recipients of unsuccessful outcomes, in case
 // the directory changed during the attempt. If an outcome doesn't say which
 // queue was tried, its Queue is set to the one from before the reroute. Call it
 // before applying the outcomes, so that hasMoved can recognize those from an
 // old destination.
-func rerouteUndelivered(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
+func rerouteResubmitFailed(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	for i := range outcomes {
 		o := &outcomes[i]
 		if o.Result.IsSuccess() || !hasRecipient(m, o.Recipient) {

@@ -44,7 +44,7 @@ func filterExpanded(t *tables.Tx, m *tables.Message, batch []directory.Resolved)
 func MarkNeeded(t *tables.Tx, r *tables.Request, origin mail.ID, mailboxes map[string]bool) {
 	for _, m := range slices.Collect(t.Resubmissions(origin)) {
 		isReliedOn := func(rc tables.Recipient) bool {
-			hasFailed := rc.State == tables.Undelivered && r.HasCreated(m)
+			hasFailed := rc.State == tables.ResubmitFailed && r.HasCreated(m)
 			return (rc.State == tables.Pending || hasFailed) && mailboxes[directory.AddressKey(rc.Address)]
 		}
 		if !slices.ContainsFunc(m.Recipients, isReliedOn) {
@@ -55,7 +55,7 @@ func MarkNeeded(t *tables.Tx, r *tables.Request, origin mail.ID, mailboxes map[s
 		for i := range e.Recipients {
 			if rc := &e.Recipients[i]; isReliedOn(*rc) {
 				rc.IsNeeded, rc.IsReplicated = true, false
-				rc.Unrestored = rc.State == tables.Undelivered
+				rc.Unrestored = rc.State == tables.ResubmitFailed
 			}
 		}
 		t.Save(e)

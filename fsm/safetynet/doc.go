@@ -52,7 +52,7 @@
 //     without that margin. It may be resubmitted, but a failure causes no
 //     warning.
 //   - Unrestored mail is mail that an activation's request failed to redeliver,
-//     so users may be missing it. Returned mail is mail that bounced.
+//     so users may be missing it.
 //   - Mail can outlast its hold time by being pinned or retained. A whole
 //     message is pinned while an open request needs it. A single delivery is
 //     retained if it's unrestored or its database has had an outage.

@@ -79,7 +79,7 @@ func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop 
 
 // matchingDeliveries iterates over the deliveries that match r, meaning that
 // they pass its filter and are still in the Safety Net (or bounced, if
-// r.Returned is set). It starts at r's cursor, and yields the message and the
+// r.Bounced is set). It starts at r's cursor, and yields the message and the
 // recipient's index.
 func matchingDeliveries(t tables.Tables, r tables.Request, stop func() bool) iter.Seq2[*tables.Message, int] {
 	return func(yield func(*tables.Message, int) bool) {

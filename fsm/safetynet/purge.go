@@ -47,10 +47,12 @@ func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 // KeepReason reports whether m must be kept rather than purged and, if so,
 // returns a human-readable reason. requests must be the open resubmit requests.
 func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (reason string, isKept bool) {
-	// An Undelivered recipient stays in the Safety Net so that a later request
+	// A ResubmitFailed recipient stays in the Safety Net so that a later request
 	// can try again. That prevents a purge only during the hold time. Once the
 	// delivery is being kept past it (Retained), an administrator may purge it.
-	isFailedResubmission := func(r tables.Recipient) bool { return r.State == tables.Undelivered && r.InSafetyNet() && !r.Retained }
+	isFailedResubmission := func(r tables.Recipient) bool {
+		return r.State == tables.ResubmitFailed && r.InSafetyNet() && !r.Retained
+	}
 	switch {
 	case m.Active():
 		return "it is still in the queue", true

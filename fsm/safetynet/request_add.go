@@ -129,7 +129,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		Database:          c.Database,
 		MessageID:         c.MessageID,
 		OwnMail:           c.OwnMail,
-		Returned:          c.Bounced,
+		Bounced:           c.Bounced,
 		UnrestoredRequest: c.Unrestored,
 		Start:             t.Settings().Boundary.ClockStep.Rewind(c.Start),
 		End:               now + 1, // exclusive, so this includes the current millisecond
@@ -283,7 +283,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		Database:          r.Database,
 		Recipients:        r.Recipients,
 		OwnMail:           r.OwnMail,
-		Returned:          r.Returned,
+		Bounced:           r.Bounced,
 		UnrestoredRequest: r.UnrestoredRequest,
 		Sender:            r.Sender,
 		MessageID:         r.MessageID,

@@ -282,7 +282,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}
-	e.Risks.FewHolders = !s.HasEnoughHolders(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
+	e.Risks.UnderReplicated = !s.HasEnoughHolders(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
 	e.RecordEventBy(e.Primary, t.Now(), tables.EventResubmit, "" /* text */)
 	queue.RecordShadowEvents(t, e.Message)

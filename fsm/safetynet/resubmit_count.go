@@ -41,10 +41,10 @@ func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
 	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased
 	n.AlreadySent += c.alreadySent
-	n.Underway += c.underway // the part of AlreadySent that another request is still sending
+	n.InProgress += c.underway // the part of AlreadySent that another request is still sending
 	n.Moved += c.moved
 	n.Removed += c.removed
-	n.Outside += c.external // external addresses aren't included in Matched
+	n.External += c.external // external addresses aren't included in Matched
 	n.Aliased += c.aliased
 
 	for _, rc := range c.aliasedRecipients {

@@ -67,7 +67,7 @@ func newDecider(t tables.Tables, r *tables.Request, now mail.Time) (d *decider, 
 	// Helpdesk requests, requests for bounced mail and requests for the mail
 	// that an activation failed to restore never resolve the envelope again,
 	// since the result could include mailboxes that they must not reach.
-	keepsRecipients := r.OwnMail || r.Returned || r.UnrestoredRequest != 0
+	keepsRecipients := r.OwnMail || r.Bounced || r.UnrestoredRequest != 0
 	d = &decider{
 		Tables:           t,
 		request:          r,

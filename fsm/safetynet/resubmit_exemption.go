@@ -51,7 +51,7 @@ func (d *decider) isExempt(rc *tables.Recipient) bool { return d.isCovered(d.req
 // later times for some of them (Healthy). These times have no safety margin, so
 // a delivery may be replicated and still be resubmitted as a precaution.
 //
-// It's also true if rc is Undelivered, meaning that an earlier request failed
+// It's also true if rc is ResubmitFailed, meaning that an earlier request failed
 // to resubmit it and has already reported that. It's always false unless the
 // request is automatic.
 func (d *decider) isReplicated(rc *tables.Recipient) bool {
@@ -59,7 +59,7 @@ func (d *decider) isReplicated(rc *tables.Recipient) bool {
 		return false
 	}
 	copied := d.request.Copied
-	return rc.State == tables.Undelivered || rc.Done < copied.Before || d.isCovered(copied.Healthy, rc)
+	return rc.State == tables.ResubmitFailed || rc.Done < copied.Before || d.isCovered(copied.Healthy, rc)
 }
 
 // isCovered reports whether the exemption, which may be nil,

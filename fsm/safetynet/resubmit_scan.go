@@ -88,8 +88,8 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 // mail has a separate index with the same key layout, so that it's never
 // mistaken for delivered mail.
 func scanIndex(r *tables.Request) tables.Key {
-	if r.Returned {
-		return tables.Tab(tables.TabReturned)
+	if r.Bounced {
+		return tables.Tab(tables.TabBounced)
 	}
 	return tables.Tab(tables.TabSafetyNet)
 }
@@ -201,7 +201,7 @@ func isAheadOfScan(r *tables.Request, m *tables.Message, i int) bool {
 }
 
 // matches reports whether r applies to the delivery to m's i-th recipient. A
-// request selects either bounced mail (r.Returned) or mail in the Safety Net,
+// request selects either bounced mail (r.Bounced) or mail in the Safety Net,
 // never both.
 func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
 	// i may have come from an index key rather than from m, so check it to be safe.
@@ -211,9 +211,9 @@ func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool 
 
 	rc := &m.Recipients[i]
 	switch {
-	case r.Returned && !rc.IsReturned():
+	case r.Bounced && !rc.IsBounced():
 		return false
-	case !r.Returned && !rc.InSafetyNet():
+	case !r.Bounced && !rc.InSafetyNet():
 		return false
 	}
 	return passesFilter(t, r, m, rc)

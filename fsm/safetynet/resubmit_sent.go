@@ -37,7 +37,7 @@ type priorSends struct {
 
 // sendState is the status of an earlier resubmission to a recipient. Zero means
 // there is none. The recipient is skipped in either state.
-// pendingInOtherRequest also adds to the request's Underway count.
+// pendingInOtherRequest also adds to the request's InProgress count.
 type sendState uint8
 
 const (

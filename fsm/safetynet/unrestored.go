@@ -173,10 +173,10 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 func clearUnsent(t *tables.Tx, r *tables.Request) {
 	// r proves nothing if it's a shadow request, which only keeps counts, or if
 	// it may have left out some mail. It may have had a filter or an exemption,
-	// selected only bounced mail (Returned), or skipped an alias or a recipient
-	// that another request was still sending to (Underway).
-	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Returned || r.ResubmitTo != ""
-	hasSkipped := func(part tables.Request) bool { return part.Counts.Underway+part.Counts.Aliased > 0 }
+	// selected only bounced mail (Bounced), or skipped an alias or a recipient
+	// that another request was still sending to (InProgress).
+	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Bounced || r.ResubmitTo != ""
+	hasSkipped := func(part tables.Request) bool { return part.Counts.InProgress+part.Counts.Aliased > 0 }
 	if r.Parent != 0 || r.Exemption != nil || isFiltered || slices.ContainsFunc(withChildren(t.Tables, *r), hasSkipped) {
 		return
 	}

@@ -20,7 +20,7 @@ type CopyRecord struct {
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`
 
 	// Unwritable is set if the copy responds but can't store a test message.
-	Unwritable bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"`
+	Unwritable bool `cbor:"11,keyasint,omitempty" json:"unwritable,omitempty"`
 	// NeedsTest is set along with Unwritable, and remains set until the copy
 	// is healthy again, even if it stops responding in between. While it's set,
 	// the copy must store a test message to count as healthy.

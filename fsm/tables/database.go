@@ -83,9 +83,8 @@ type Database struct {
 	Outage Outage `cbor:"40,keyasint,omitzero"`
 }
 
-// Failback tracks a pending switchover back to a database's designated copy,
-// the one that users were on before its server rebooted or was reverted to a
-// snapshot.
+// Failback tracks a pending switchover back to the copy that users were on
+// before its server rebooted or was reverted to a snapshot.
 type Failback struct {
 	Copy        string    `cbor:"1,keyasint"`
 	TriedAt     mail.Time `cbor:"2,keyasint,omitempty"` // when a switchover phase last started or failed; zero if never
@@ -94,9 +93,9 @@ type Failback struct {
 	IsManual    bool      `cbor:"5,keyasint,omitempty"` // the server was down too long for an automatic failback
 }
 
-// Designated returns the name of the copy that users return to after a reboot.
+// FailbackCopy returns the name of the copy that users return to after a reboot.
 // It's the active copy unless a failback is pending.
-func (d *Database) Designated() string {
+func (d *Database) FailbackCopy() string {
 	if d.Failback != nil {
 		return d.Failback.Copy
 	}

@@ -50,9 +50,9 @@ func (t Tables) Domain(name string) (directory.Domain, bool) {
 }
 
 // DSNDirectory returns the directory for routing the DSNs and alerts that
-// members generate. If notice-next-hop is set, it routes everything there.
+// members generate. If notification-next-hop is set, it routes everything there.
 func (t Tables) DSNDirectory() directory.Lookup {
-	if hop := t.Params().NoticeNextHop; hop != "" {
+	if hop := t.Params().NotificationNextHop; hop != "" {
 		return directory.SingleHop(hop)
 	}
 	return t

@@ -65,7 +65,7 @@ const (
 	// returns, by request, member, content-missing flag, database, delivery
 	// time, id and recipient. See WaitingKey.
 	TabWaiting    = 'S'
-	TabReturned   = 'N' // index: like TabSafetyNet, for bounced mail
+	TabBounced    = 'N' // index: like TabSafetyNet, for bounced mail
 	tabUnrestored = 'I' // index: request, id: resubmissions of unrestored mail that are still in the Safety Net
 	// TabRetained indexes deliveries kept past their hold time, by the request
 	// that failed to redeliver them (0 if they're kept because of an outage),

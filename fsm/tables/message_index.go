@@ -70,8 +70,8 @@ func (m *Message) Indexes() []Key {
 		r := &m.Recipients[i]
 		// Mail for a mailbox that was returned to its sender can be resubmitted
 		// on request.
-		if r.IsReturned() {
-			keys = append(keys, Tab(TabReturned).Bytes(m.DeliverySuffix(i)))
+		if r.IsBounced() {
+			keys = append(keys, Tab(TabBounced).Bytes(m.DeliverySuffix(i)))
 		}
 		if r.Unrestored && r.InSafetyNet() {
 			keys = append(keys, Tab(tabUnrestored).U64(m.Request).ID(m.ID))
@@ -134,5 +134,5 @@ func MessageIDPrefix(s string) Key { return Tab(TabMessageID).U64(xxhash.Sum64St
 // IndexTables lists the tables whose keys are computed by Message.Indexes.
 var IndexTables = []byte{
 	tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue,
-	TabShadow, TabAtRisk, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabReturned, tabUnrestored, TabRetained,
+	TabShadow, TabAtRisk, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabBounced, tabUnrestored, TabRetained,
 }

@@ -146,10 +146,10 @@ const (
 	Expired   RecipientState = 4 // reached message-expiration-timeout
 	Deleted   RecipientState = 5 // deleted by an administrator
 
-	// Undelivered means that a resubmission to the recipient failed. No DSN is
+	// ResubmitFailed means that a resubmission to the recipient failed. No DSN is
 	// sent, and the recipient stays in the Safety Net so that later requests
 	// can find it.
-	Undelivered RecipientState = 6
+	ResubmitFailed RecipientState = 6
 
 	// Redirected means that an administrator replaced the recipient with
 	// another. See Recipient.RedirectedTo.
@@ -161,7 +161,7 @@ const (
 )
 
 var recipientStates = []string{
-	"pending", "delivered", "relayed", "failed", "expired", "deleted", "undelivered", "redirected", "rejected",
+	"pending", "delivered", "relayed", "failed", "expired", "deleted", "resubmit-failed", "redirected", "rejected",
 }
 
 // String returns the state's lowercase name.
@@ -173,14 +173,14 @@ func (s RecipientState) MarshalText() ([]byte, error) { return []byte(s.String()
 // InSafetyNet reports whether the delivery is in the Safety Net, and so can be
 // resubmitted.
 func (r *Recipient) InSafetyNet() bool {
-	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
+	return (r.State == Delivered || r.State == ResubmitFailed) && !r.LeftSafetyNet
 }
 
-// IsReturned reports whether the mail was returned to its sender because
+// IsBounced reports whether the mail was returned to its sender because
 // delivery to a mailbox failed or expired. A resubmit request can select such
 // mail. It excludes mail bounced by an administrator, because a request must
 // not undo that decision.
-func (r *Recipient) IsReturned() bool {
+func (r *Recipient) IsBounced() bool {
 	hasFailed := r.State == Failed || r.State == Expired
 	return hasFailed && r.Database != "" && !r.BouncedByOperator
 }

@@ -30,7 +30,7 @@ type Replication struct {
 	Unseeded bool `cbor:"7,keyasint,omitempty"`
 	// Partner is the copy that this one is replicated from. It's empty unless
 	// the last report said that the service takes part in switchovers
-	// (RunState.Prepares). Of two partners, only the target of their latest run
+	// (RunState.SupportsSwitchover). Of two partners, only the target of their latest run
 	// names the other, so use Database.ArePartners to check both directions.
 	Partner string `cbor:"8,keyasint,omitempty"`
 	// Switchover and CatchUp are copied from the last report's RunState, and
@@ -131,7 +131,7 @@ type RunState struct {
 	Seeded bool `cbor:"2,keyasint,omitempty" json:"seeded,omitempty"`
 	// Whether the service takes part in switchovers by running a final sync. If
 	// so, a switchover waits for it.
-	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
+	SupportsSwitchover bool `cbor:"3,keyasint,omitempty" json:"supports_switchover,omitempty"`
 	// If this run is a switchover's final sync, that switchover's deadline. The
 	// run must have started after users were disconnected for it.
 	Switchover mail.Time `cbor:"4,keyasint,omitempty" json:"switchover,omitzero"`

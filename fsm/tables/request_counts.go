@@ -24,7 +24,7 @@ type outcomes struct {
 
 	// The remaining fields count recipients, like those of RequestCounts. Each
 	// one that was sent is delivered, failed or still pending.
-	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int
+	sent, delivered, duplicates, stored, failed, deferred, unrestored, awaited int
 }
 
 // outcomes returns m's contribution, or the zero value if m isn't a resubmission.
@@ -64,7 +64,7 @@ func (m *Message) outcomes() (o outcomes) {
 				o.duplicates++
 			}
 			if rc.Missing {
-				o.missing++
+				o.stored++
 			}
 		default: // failed, or deleted by an administrator
 			o.failed++
@@ -95,7 +95,7 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Sent += now.sent - before.sent
 	c.Delivered += now.delivered - before.delivered
 	c.Duplicates += now.duplicates - before.duplicates
-	c.Missing += now.missing - before.missing
+	c.Stored += now.stored - before.stored
 	c.Failed += now.failed - before.failed
 	c.Unrestored += now.unrestored - before.unrestored
 	c.Awaited += now.awaited - before.awaited

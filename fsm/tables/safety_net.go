@@ -65,7 +65,7 @@ func (m *Message) DeliveryKey(i int) Key {
 
 // DeliverySuffix returns the key suffix that identifies the delivery to
 // m.Recipients[i]: the database, delivery time, message ID and i. It's used in
-// TabSafetyNet, TabReturned and TabWaiting.
+// TabSafetyNet, TabBounced and TabWaiting.
 func (m *Message) DeliverySuffix(i int) Key {
 	rc := &m.Recipients[i]
 	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).ID(m.ID).u16(i)
@@ -102,7 +102,7 @@ type HeldRecipient struct {
 
 // InSafetyNet must match Recipient.InSafetyNet.
 func (r *HeldRecipient) InSafetyNet() bool {
-	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
+	return (r.State == Delivered || r.State == ResubmitFailed) && !r.LeftSafetyNet
 }
 
 // HeldRows iterates over all messages in ID order, whether or not they're in

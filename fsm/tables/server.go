@@ -91,7 +91,7 @@ type ServerReport struct {
 	Comparison *Comparison `cbor:"8,keyasint,omitempty" json:"comparison,omitempty"`
 	// Number of queued messages that aren't mirrored to the other server. Those
 	// less than five seconds old may not be counted.
-	Uncopied    int  `cbor:"9,keyasint,omitempty" json:"uncopied,omitempty"`
+	Unmirrored  int  `cbor:"9,keyasint,omitempty" json:"unmirrored,omitempty"`
 	IsMirrorOff bool `cbor:"10,keyasint,omitempty" json:"mirror_off,omitempty"` // whether an administrator disabled the queue mirror
 	// An ID that changes on every boot. Only present if the mailboxes are on a
 	// separate disk, which may get mounted after Dovecot has started delivering
@@ -141,11 +141,11 @@ const (
 	FindingPostfixBypass       FindingKind = "postfix-bypass"       // Postfix is delivering to mailboxes without using mailraft
 	FindingPostfixFallback     FindingKind = "postfix-fallback"     // Postfix's fallback member is the local one, not the other server's
 	FindingPostfixBacklog      FindingKind = "postfix-backlog"      // mailbox deliveries are piling up in the Postfix queue
-	FindingSpoolUncopied       FindingKind = "spool-uncopied"       // the Postfix queue isn't being mirrored to the other server
+	FindingQueueNotMirrored    FindingKind = "queue-not-mirrored"   // the Postfix queue isn't being mirrored to the other server
 	FindingSpoolStranded       FindingKind = "spool-stranded"       // mail mirrored from a failed server is waiting to be sent from here
 	FindingSpoolCloned         FindingKind = "spool-cloned"         // the other server's queue seemed lost repeatedly; it may be cloned
 	FindingProxyDown           FindingKind = "proxy-down"           // mailraft's HAProxy isn't responding on a mail client port
-	FindingProxyMisleads       FindingKind = "proxy-misleads"       // HAProxy responds, but isn't routing to the active Dovecot
+	FindingProxyMisrouting     FindingKind = "proxy-misrouting"     // HAProxy responds, but isn't routing to the active Dovecot
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the local Dovecot sends no greeting on one of its ports
 	FindingDovecotSettings     FindingKind = "dovecot-settings"     // our Dovecot settings are missing or no longer compatible
 	FindingUserList            FindingKind = "user-list"            // Dovecot can't list its users, though it may serve some
@@ -153,7 +153,7 @@ const (
 	FindingLoginsQueued        FindingKind = "logins-queued"        // logins keep queueing in Dovecot, and may time out
 	FindingLoginsPaced         FindingKind = "logins-paced"         // clients are waiting in HAProxy because of "host pace-logins"
 	FindingUserReplication     FindingKind = "user-replication"     // MariaDB has stopped replicating from the other server
-	FindingSelfTest            FindingKind = "rehearsal"            // the self-test failed after Dovecot's settings changed
+	FindingSelfTestFailed      FindingKind = "self-test-failed"     // the self-test failed after Dovecot's settings changed
 	FindingIMAPBroken          FindingKind = "imap-broken"          // the self-test can't start an IMAP session
 	FindingCertificateExpiring FindingKind = "certificate-expiring" // a port's certificate expires soon
 	FindingCertificateExpired  FindingKind = "certificate-expired"  // a port's certificate has expired or isn't valid yet
@@ -165,9 +165,9 @@ const (
 	FindingStateDisk           FindingKind = "state-disk"           // the disk with Dovecot's state_dir is full or read-only
 	FindingPermissions         FindingKind = "permissions"          // another account can modify files that root relies on
 	FindingOutdated            FindingKind = "outdated"             // an installed file or running program doesn't match its package
-	FindingUncompared          FindingKind = "uncompared"           // the other server isn't responding, so they can't be compared
+	FindingCompareFailed       FindingKind = "compare-failed"       // the other server isn't responding, so they can't be compared
 	FindingFilesDiffer         FindingKind = "files-differ"         // configuration files have differed between the servers for an hour
-	FindingFilesUncompared     FindingKind = "files-uncompared"     // comparing those files has failed for an hour
+	FindingFileCompareFailed   FindingKind = "file-compare-failed"  // comparing those files has failed for an hour
 )
 
 // Comparison summarizes the persistent differences between the two servers,

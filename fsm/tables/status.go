@@ -77,8 +77,8 @@ func (m *Message) Quarantine() string {
 // keeps proposing the Protect command until it's restored. A missing shadow
 // server is indicated by a zero Message.Shadow instead.
 type Risks struct {
-	FewHolders bool `cbor:"1,keyasint,omitempty"` // fewer holders than Settings.HoldersNeeded
-	NoOwner    bool `cbor:"2,keyasint,omitempty"` // the primary server is down and no running member has the content
+	UnderReplicated bool `cbor:"1,keyasint,omitempty"` // fewer holders than Settings.HoldersNeeded
+	NoOwner         bool `cbor:"2,keyasint,omitempty"` // the primary server is down and no running member has the content
 }
 
 // Abort is an administrator's request to bounce or delete a message whose

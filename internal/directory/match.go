@@ -164,9 +164,9 @@ func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	switch {
 	// A relay domain's mail goes to its next hop. The exception is a mailbox
 	// left over from before the domain started relaying everything (no
-	// HasList). It can still be reached through an alias in another domain, and
+	// ListedOnly). It can still be reached through an alias in another domain, and
 	// keeps using its own database if it has one.
-	case home.Kind == Relay && (home.HasList || database == ""):
+	case home.Kind == Relay && (home.ListedOnly || database == ""):
 		a.Local += detail
 		r := home.relay(a)
 		r.IsSubaddress = detail != ""

@@ -15,7 +15,7 @@ func site() *tables {
 		l.domain(Domain{Name: name, Kind: Accepted, Database: "DB1", Delimiters: "+-"})
 	}
 	l.domain(Domain{Name: "ask.example", Kind: Accepted, Database: "DB2", Verify: true})
-	l.domain(Domain{Name: "backup.example", Kind: Relay, NextHop: "smtp://primary:25", HasList: true})
+	l.domain(Domain{Name: "backup.example", Kind: Relay, NextHop: "smtp://primary:25", ListedOnly: true})
 	l.mailbox(Mailbox{Address: "Cy@all.example", Database: "DB1", Aliases: []string{"c@all.example"}})
 	l.mailbox(Mailbox{Address: "dan@all.example", Database: "DB1"})
 	l.mailbox(Mailbox{Address: "anna+own@corp.example", Database: "DB1"})

@@ -51,7 +51,7 @@ type NextHop struct {
 	IPVersion     int    `cbor:"7,keyasint,omitempty" json:"ip_version,omitempty"`
 	MaxRecipients int    `cbor:"8,keyasint,omitempty" json:"recipients_max,omitempty"` // per transaction; 0 for no limit
 	MaxMessages   int    `cbor:"9,keyasint,omitempty" json:"messages_max,omitempty"`   // per connection; 0 for the member's setting
-	Hello         string `cbor:"10,keyasint,omitempty" json:"hello,omitempty"`         // EHLO name; empty for the member's setting
+	HELOName      string `cbor:"10,keyasint,omitempty" json:"helo_name,omitempty"`     // EHLO name; empty for the member's setting
 	// NoDSN disables the DSN extension (RFC 3461) even if the server advertises it.
 	NoDSN bool `cbor:"11,keyasint,omitempty" json:"no_dsn,omitempty"`
 }
@@ -79,7 +79,7 @@ func (h NextHop) Settings() string {
 		{"ip-version=", strconv.Itoa(h.IPVersion), h.IPVersion != 0},
 		{"recipients-max=", strconv.Itoa(h.MaxRecipients), h.MaxRecipients != 0},
 		{"messages-max=", strconv.Itoa(h.MaxMessages), h.MaxMessages != 0},
-		{"hello=", h.Hello, h.Hello != ""},
+		{"helo-name=", h.HELOName, h.HELOName != ""},
 		{"no-dsn", "", h.NoDSN},
 	} {
 		if option.isSet {
@@ -187,8 +187,8 @@ func (h NextHop) Validate() error {
 		return fmt.Errorf("ip_version: must be 4 or 6, got %d", h.IPVersion)
 	case h.MaxRecipients < 0 || h.MaxMessages < 0:
 		return errors.New("recipients_max and messages_max: must not be negative")
-	case h.Hello != "" && (!isValidDomain(h.Hello) || !strings.Contains(h.Hello, ".")):
-		return fmt.Errorf("hello: %q is not a fully qualified hostname such as mx1.example.org", h.Hello)
+	case h.HELOName != "" && (!isValidDomain(h.HELOName) || !strings.Contains(h.HELOName, ".")):
+		return fmt.Errorf("helo-name: %q is not a fully qualified hostname such as mx1.example.org", h.HELOName)
 	case int(policy) >= len(tlsPolicies):
 		return fmt.Errorf("tls: unknown policy %d", policy)
 	case h.ImplicitTLS() && policy < TLSRequired:

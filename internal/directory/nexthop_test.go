@@ -53,7 +53,7 @@ func TestInvalidNextHops(t *testing.T) {
 		{NextHop{Address: "smtp://x", TLSName: "a b"}, "tls_name:"},
 		{NextHop{Address: "smtp://x", IPVersion: 5}, "ip_version:"},
 		{NextHop{Address: "smtp://x", MaxRecipients: -1}, "recipients_max"},
-		{NextHop{Address: "smtp://x", Hello: "mx1"}, "hello:"},
+		{NextHop{Address: "smtp://x", HELOName: "mx1"}, "helo-name:"},
 		{NextHop{Address: "mx:x.example", Credential: "isp"}, "credential:"},
 	} {
 		if err := c.hop.Validate(); err == nil || !strings.HasPrefix(err.Error(), c.want) {

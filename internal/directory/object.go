@@ -10,7 +10,7 @@
 // These terms come up throughout:
 //
 //   - An address or domain that has an entry is "listed". Mailboxes and groups
-//     can be listed in an accepted domain, or in a relay domain with HasList
+//     can be listed in an accepted domain, or in a relay domain with ListedOnly
 //     set. Depending on the domain, an unlisted address is rejected, verified
 //     with its server, or simply accepted.
 //   - In a subaddress such as anna+shop@example.org, "+shop" is the "detail"
@@ -103,9 +103,9 @@ type Domain struct {
 	// Verify checks unlisted recipients with the mailbox server or next hop, so
 	// that they don't have to be added to the directory.
 	Verify bool `cbor:"6,keyasint,omitempty" json:"verify,omitempty"`
-	// HasList indicates that the directory lists a relay domain's recipients,
+	// ListedOnly indicates that the directory lists a relay domain's recipients,
 	// as is needed for a backup MX.
-	HasList bool `cbor:"7,keyasint,omitempty" json:"has_list,omitempty"`
+	ListedOnly bool `cbor:"7,keyasint,omitempty" json:"listed_only,omitempty"`
 	// Delimiters is the set of characters that start the suffix (the "detail")
 	// of a subaddress such as anna+shop@example.org. The default is "+", and
 	// "none" disables subaddresses.
@@ -113,7 +113,7 @@ type Domain struct {
 }
 
 // CanListAddresses reports whether the directory can hold mailboxes and groups for d.
-func (d Domain) CanListAddresses() bool { return d.Kind == Accepted || d.HasList }
+func (d Domain) CanListAddresses() bool { return d.Kind == Accepted || d.ListedOnly }
 
 // RejectsUnlisted reports whether the directory is authoritative for d, meaning
 // that an unlisted address is known not to exist.
@@ -156,8 +156,8 @@ func (d Domain) Validate() error {
 		return errors.New("any_mailbox: a default route to a database must accept any mailbox and cannot verify recipients")
 	case d.Name != DefaultRoute && !isValidDomain(d.Name):
 		return fmt.Errorf("name: %q is not a domain name", d.Name)
-	case d.HasList && (d.Kind != Relay || d.Name == DefaultRoute):
-		return errors.New("has_list: only valid for a named domain with a next hop")
+	case d.ListedOnly && (d.Kind != Relay || d.Name == DefaultRoute):
+		return errors.New("listed_only: only valid for a named domain with a next hop")
 	case d.Delimiters != NoDelimiters && strings.Trim(d.Delimiters, ValidDelimiters) != "":
 		return fmt.Errorf("delimiters: %q contains characters other than + - _ . =", d.Delimiters)
 	}
@@ -259,7 +259,7 @@ func CheckAddressDomain(lookup func(key string) (Domain, bool), address string) 
 			DomainKey(a.Domain), phrase.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
 	case !d.CanListAddresses():
 		return fmt.Errorf("all mail for %s is relayed to %s; to accept only addresses listed in the directory, run: %s",
-			d.Name, d.NextHop, phrase.ShellCommand("mailraft directory domain set", d.Name, "--has-list"))
+			d.Name, d.NextHop, phrase.ShellCommand("mailraft directory domain set", d.Name, "--listed-only"))
 	}
 	return nil
 }

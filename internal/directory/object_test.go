@@ -42,7 +42,7 @@ func TestValidate(t *testing.T) {
 		{Mailbox{Address: "a", Database: "DB1"}, "address:"},
 		{Mailbox{Address: "postmaster", Database: "DB1"}, "address:"},
 		{Mailbox{Address: "a@b.example", Database: "DB 1"}, "database:"},
-		{Domain{Name: "*", Kind: Relay, NextHop: "mx:", HasList: true}, "has_list:"},
+		{Domain{Name: "*", Kind: Relay, NextHop: "mx:", ListedOnly: true}, "listed_only:"},
 		{Domain{Name: "p.example", Kind: Relay, NextHop: "mx:", Delimiters: "+%"}, "delimiters:"},
 		{Mailbox{Address: "a@b.example", Database: "DB1", Aliases: []string{"c@b.example", "<d@b.example>"}}, "aliases[1]:"},
 		{Mailbox{Address: "a@b.example", Database: "DB1", Aliases: []string{"A@B.example"}}, "aliases[0]:"},

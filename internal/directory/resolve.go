@@ -16,7 +16,7 @@ import (
 //  1. In an accepted domain (one whose mailboxes we host), the address is
 //     matched against the directory's mailboxes and groups. See match.go.
 //  2. In a relay domain, mail goes to the domain's next hop. If the directory
-//     lists the domain's recipients (Domain.HasList), they're matched first, as
+//     lists the domain's recipients (Domain.ListedOnly), they're matched first, as
 //     for an accepted domain.
 //  3. Any other domain uses the default route ("*"), if there is one. It can
 //     lead to either a next hop or a database.

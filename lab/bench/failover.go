@@ -202,7 +202,7 @@ func killLeader(ctx context.Context, s *system, f *Figures) (k recoveryTimes, er
 	}
 	k.takeover = time.Since(at)
 	if err == nil {
-		err = awaitNone("--state", "without-shadow,few-holders,waiting-for-content")
+		err = awaitNone("--state", "without-shadow,under-replicated,waiting-for-content")
 	}
 	k.protected = time.Since(at)
 	if err == nil {

@@ -115,7 +115,7 @@ func (b *boundary) awaitOnlyProblem(texts ...string) {
 	}
 }
 
-// If notice-next-hop doesn't accept bounces, every member must report it as a
+// If notification-next-hop doesn't accept bounces, every member must report it as a
 // single problem. Bounces must not be lost, and the suggested fixes must clear
 // the problem.
 func TestRejectedDSNsAreReportedAsOneProblem(t *testing.T) {
@@ -127,7 +127,7 @@ func TestRejectedDSNsAreReportedAsOneProblem(t *testing.T) {
 	b := startWithOptions(t, loopback.Options{Exe: binary, Params: slowTakeover})
 	server := &dsnHop{}
 	hop := server.listen(t)
-	b.cli("config", "set", "notice-next-hop="+hop)
+	b.cli("config", "set", "notification-next-hop="+hop)
 	b.cli("directory", "domain", "add", "nowhere.test", "--next-hop", "smtp://"+startRejectingServer(t))
 
 	awaitNotice := func(to string) {
@@ -154,7 +154,7 @@ func TestRejectedDSNsAreReportedAsOneProblem(t *testing.T) {
 		server.setRejection(refusal)
 		b.causeBounce(sender)
 		b.causeBounce("ann@local.test") // an accepted notice must not hide the others
-		b.awaitOnlyProblem("notice-next-hop "+hop, fmt.Sprint(refusal.Code), refusal.Message)
+		b.awaitOnlyProblem("notification-next-hop "+hop, fmt.Sprint(refusal.Code), refusal.Message)
 		b.awaitAdvice(b.Members[0], "Bounces cannot be sent", "mailraft queue retry "+hop)
 
 		server.setRejection(nil)
@@ -164,11 +164,11 @@ func TestRejectedDSNsAreReportedAsOneProblem(t *testing.T) {
 	}
 
 	const closed = "smtp://127.0.0.1:1"
-	b.cli("config", "set", "notice-next-hop="+closed)
+	b.cli("config", "set", "notification-next-hop="+closed)
 	b.causeBounce("last@outside.test")
-	b.awaitOnlyProblem("notice-next-hop "+closed, "connection refused")
+	b.awaitOnlyProblem("notification-next-hop "+closed, "connection refused")
 
-	b.cli("config", "set", "notice-next-hop="+hop)
+	b.cli("config", "set", "notification-next-hop="+hop)
 	awaitNotice("last@outside.test")
 	b.awaitOnlyProblem()
 }

@@ -86,7 +86,7 @@ func (b *boundary) awaitRequests() []api.Request {
 	})
 	for _, r := range all {
 		b.t.Logf("request %s of activation %d on behalf of %q: %s, matched %d, sent %d, delivered %d (%d duplicates), skipped %v, served by %v, from %s to %s",
-			r.ID, r.Activation, r.OnBehalfOf, r.State, r.Matched, r.Sent, r.Delivered, r.Duplicates, r.LeftOut, r.ServedBy, r.Start, r.End)
+			r.ID, r.Activation, r.OnBehalfOf, r.State, r.Matched, r.Sent, r.Delivered, r.Duplicates, r.Skipped, r.ServedBy, r.Start, r.End)
 		if r.State != "completed" && !(r.State == "cancelled" && strings.Contains(r.StateReason, "taken over")) {
 			b.t.Errorf("request %s ended as %s: %+v", r.ID, r.State, r)
 		}

@@ -67,7 +67,7 @@ func TestCorruptFiles(t *testing.T) {
 }
 
 func testCorruptFile(t *testing.T, pattern, kind string) {
-	scrubSoon := func(_ int, text string) string { return "content.scrub-every = \"2s\"\n" + text }
+	scrubSoon := func(_ int, text string) string { return "content.scrub-interval = \"2s\"\n" + text }
 	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, EditConfig: scrubSoon})
 	m1, m2 := b.Members[0], b.Members[1]
 	b.cli("queue", "suspend", "DB1")

@@ -27,13 +27,13 @@ import (
 // delivered, and clients must never see a 5xx.
 func TestFrontEnd(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, loopback.Options{FrontEnd: true})
+	b := startWithOptions(t, loopback.Options{Frontend: true})
 	own := b.newSender(0, 6, 20*time.Millisecond)
-	own.Targets = []string{b.FrontEnd.SMTP}
-	by := startRelay(t, b, b.FrontEnd.SMTP)
+	own.Targets = []string{b.Frontend.SMTP}
+	by := startRelay(t, b, b.Frontend.SMTP)
 	postfix := b.newSender(0, 2, 50*time.Millisecond)
 	postfix.Targets = []string{by.Addr}
-	source := newSource(b, b.FrontEnd.SMTP)
+	source := newSource(b, b.Frontend.SMTP)
 	stops := []func(){b.sendInBackground(own), b.sendInBackground(postfix), source.stop}
 	b.disturbMembers()
 	for _, stop := range stops {

@@ -26,7 +26,7 @@ import (
 // no new connections.
 func TestHAProxy(t *testing.T) {
 	t.Parallel()
-	b := startWithOptions(t, loopback.Options{FrontEnd: true})
+	b := startWithOptions(t, loopback.Options{Frontend: true})
 	balancer := freePort(t)
 	replacements := []string{"192.0.2.25:25", balancer}
 	for i, m := range b.Members[:2] {
@@ -37,7 +37,7 @@ func TestHAProxy(t *testing.T) {
 	out := startSink(t)
 	b.cli("directory", "domain", "add", "partner.test", "--next-hop", "smtp://"+out.addr)
 	b.cli("boundary", "drain", "m1")
-	for i, addr := range []string{balancer, b.FrontEnd.SMTP} {
+	for i, addr := range []string{balancer, b.Frontend.SMTP} {
 		b.eventually("m1 gets no more connections from "+addr, func() error {
 			for range 10 {
 				if got := readBanner(addr); !strings.HasPrefix(got, "220 m") || strings.HasPrefix(got, "220 m1.") {

@@ -99,7 +99,7 @@ func (f *filters) checkTakeover(b *boundary) {
 	if got := send(primary.SMTP, "ann@sender.example", f.text("quarantine", ""), "held@example.test"); got != "" {
 		f.t.Fatal(got)
 	}
-	id := strings.TrimSpace(b.cli("message", "list", "--state", "suspended", "--reason-match", "quarantine", "-o", "id"))
+	id := strings.TrimSpace(b.cli("message", "list", "--state", "suspended", "--error-match", "quarantine", "-o", "id"))
 	if show := b.cli("message", "show", id); !strings.Contains(show, "suspicious: quarantine") || !strings.Contains(show, "QUARANTINE") {
 		f.t.Errorf("the quarantine is not shown:\n%s", show)
 	}

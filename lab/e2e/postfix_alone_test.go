@@ -134,7 +134,7 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 
 	// Only the broken account was deferred, and that didn't mark Dovecot as down.
 	b.eventually("each transport has passed its mail to mailraft", func() error {
-		ids := b.cli("message", "list", "-o", "id", "--reason-match", "while processing this recipient")
+		ids := b.cli("message", "list", "-o", "id", "--error-match", "while processing this recipient")
 		if len(strings.Fields(ids)) != len(comparedTransports) {
 			return fmt.Errorf("the queue has:\n%s", b.cli("message", "list"))
 		}

@@ -23,7 +23,7 @@ func (b *boundary) awaitRedundancy(without *loopback.Member, since time.Time) ti
 		if n := b.countItems("message", "list", "--member", without.Name, "--state", "active"); n > 0 {
 			return fmt.Errorf("%d messages still depend on %s", n, without.Name)
 		}
-		if n := b.countItems("message", "list", "--state", "without-shadow,few-holders,waiting-for-content"); n > 0 {
+		if n := b.countItems("message", "list", "--state", "without-shadow,under-replicated,waiting-for-content"); n > 0 {
 			return fmt.Errorf("%d messages are missing a server or a copy", n)
 		}
 		return nil

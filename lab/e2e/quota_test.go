@@ -76,7 +76,7 @@ func TestFullMailbox(t *testing.T) {
 
 	restart("1k", guide.Block("quota_full_tempfail"))
 	send("waiting")
-	awaitListed("--reason-match 4.2.2")
+	awaitListed("--error-match 4.2.2")
 	restart("1M", "")
 	run(guide.Block("message retry"))
 	awaitStored("waiting")

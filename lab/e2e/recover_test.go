@@ -71,7 +71,7 @@ func TestRecover(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &r); err != nil || code != 0 {
 		t.Fatalf("dry run: %d, %v\n%s%s", code, err, out, errs)
 	}
-	if r.Active != 120 || len(r.Unstored) != 0 || len(r.Lost) != 2 || r.Lost[0].Active+r.Lost[1].Active == 0 || r.LastIndex < r.AppliedIndex || r.CertainIndex == 0 {
+	if r.Active != 120 || len(r.MissingContent) != 0 || len(r.Lost) != 2 || r.Lost[0].Active+r.Lost[1].Active == 0 || r.LastIndex < r.AppliedIndex || r.CertainIndex == 0 {
 		t.Errorf("unexpected result of the dry run: %s", out)
 	}
 	if out, errs, code := b.runMailraft(append(recover, "--confirm", "another")...); code != 77 || !strings.Contains(errs, "--confirm dev (the cluster name)") {

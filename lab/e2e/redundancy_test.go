@@ -189,7 +189,7 @@ func TestSites(t *testing.T) {
 func (b *boundary) awaitIncomplete(noShadow, fewer int) {
 	b.t.Helper()
 	b.eventually(fmt.Sprintf("%d messages without shadow, %d with fewer copies", noShadow, fewer), func() error {
-		got := [2]int{len(b.listMessages("--state", "without-shadow")), len(b.listMessages("--state", "few-holders"))}
+		got := [2]int{len(b.listMessages("--state", "without-shadow")), len(b.listMessages("--state", "under-replicated"))}
 		if got != [2]int{noShadow, fewer} {
 			return fmt.Errorf("%v", got)
 		}

@@ -94,7 +94,7 @@ func (c *crowd) expectPacing(host string) {
 	}
 
 	log := c.typeCommand(host, fmt.Sprint("journalctl --no-pager -u mailraft-host --since @", c.began.Unix()))
-	if strings.Contains(log, string(api.FindingProxyMisleads)) || !strings.Contains(log, string(api.FindingLoginsPaced)) {
+	if strings.Contains(log, string(api.FindingProxyMisrouting)) || !strings.Contains(log, string(api.FindingLoginsPaced)) {
 		c.whole.Errorf("the watchdog should have reported pacing, and no fault in HAProxy:\n%s", log)
 	}
 }

@@ -120,7 +120,7 @@ func (s *site) awaitQueue(host string, queued, uncopied int) {
 	s.t.Helper()
 	s.awaitStatus(fmt.Sprintf("%d messages in Postfix on %s, %d without a copy", queued, host, uncopied), func(st api.Status) bool {
 		return slices.ContainsFunc(st.Servers, func(x api.Server) bool {
-			return x.Name == host && !x.Silent && x.Queued == queued && x.Uncopied == uncopied
+			return x.Name == host && !x.Silent && x.Queued == queued && x.Unmirrored == uncopied
 		})
 	})
 }
@@ -230,7 +230,7 @@ func (s *spoolSite) disturbRunningServer() {
 	mirror := s.Section("Take over the Postfix queue")
 	s.runBlock("host2", mirror[1])
 	s.awaitQueue("host1", 1, 1)
-	s.typeCommand("host2", "! ls "+copiesOfOtherServer+"* && ! systemctl is-enabled mailraft-fence")
+	s.typeCommand("host2", "! ls "+copiesOfOtherServer+"* && ! systemctl is-enabled mailraft-reconcile-queue")
 	s.typeCommand("host2", "mailraft host queue-mirror on")
 	s.awaitQueue("host1", 1, 0)
 
@@ -340,7 +340,7 @@ func (s *spoolSite) loseForGood(giveUp func(*spoolSite)) {
 	debianHosts(s.t, "", "kill", "host2")
 	debianHosts(s.t, "", "start", "host2")
 	s.typeCommand("host2", "postfix status")
-	if log := s.readLog("host2", "mailraft-fence"); !strings.Contains(log, "starting Postfix anyway") {
+	if log := s.readLog("host2", "mailraft-reconcile-queue"); !strings.Contains(log, "starting Postfix anyway") {
 		s.t.Errorf("the fence logged:\n%s", log)
 	}
 }

@@ -156,7 +156,7 @@ func (r *run) setUp() (err error) {
 // free space threshold to suit the small disks.
 func editConfig(_ int, text string) string {
 	text = strings.Replace(text, `space-min = "256MiB"`, `space-min = "32MiB"`, 1)
-	return text + "\n[content]\nscrub-rate = \"64MiB\"\nscrub-every = \"20s\"\n"
+	return text + "\n[content]\nscrub-rate = \"64MiB\"\nscrub-interval = \"20s\"\n"
 }
 
 // cutUnderLoad sends mail while repeatedly cutting power. It stops after

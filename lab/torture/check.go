@@ -41,7 +41,7 @@ func (r *run) heal() {
 			return err
 		}
 		if len(l.Items) > 0 {
-			return fmt.Errorf("messages still queued, including %s: %s", l.Items[0].ID, l.Items[0].Reason)
+			return fmt.Errorf("messages still queued, including %s: %s", l.Items[0].ID, l.Items[0].LastError)
 		}
 		var q api.List[api.Request]
 		if err := r.cliJSON(&q, "resubmit", "list"); err != nil {

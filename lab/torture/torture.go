@@ -210,7 +210,7 @@ func (r *run) commandPrefix(i int) []string {
 func (r *run) editConfig(_ int, text string) string {
 	text = strings.Replace(text, `space-min = "256MiB"`, `space-min = "`+minSpace+`"`, 1)
 	text = strings.Replace(text, "exempt-networks = [", `exempt-networks = ["10.78.0.0/16", `, 1)
-	return text + "\n[content]\nscrub-rate = \"64MiB\"\nscrub-every = \"5s\"\n"
+	return text + "\n[content]\nscrub-rate = \"64MiB\"\nscrub-interval = \"5s\"\n"
 }
 
 // addMailboxServers creates database DB2, starts a sink for each of its copies,

@@ -86,7 +86,7 @@ func awaitRoute(ctx context.Context, addr string) error {
 // queryMemberState asks the local member whether the cluster can reach the
 // member at IP address addr. The mirror uses this to decide whether the other
 // server is dead. A member only counts as down if a majority of the voters
-// responded and none is connected to it (ReachUnheard). If too few responded to
+// responded and none is connected to it (Unreachable). If too few responded to
 // tell, its state is unknown.
 //
 // syncedAt is when our copy of that server's queue was last current. A member
@@ -108,9 +108,9 @@ func (o Options) queryMemberState(ctx context.Context, addr string, syncedAt tim
 		switch {
 		case host != addr || isOtherDisk:
 			// This isn't the member whose queue we copied.
-		case m.Reach == api.ReachHeard:
+		case m.Reachability == api.Reachable:
 			return queuemirror.MemberUp
-		case m.Reach == api.ReachUnheard:
+		case m.Reachability == api.Unreachable:
 			return queuemirror.MemberDown
 		}
 	}
@@ -120,16 +120,16 @@ func (o Options) queryMemberState(ctx context.Context, addr string, syncedAt tim
 // addMirrorStatus adds the queue mirror's counts and findings to a watchdog report.
 func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
 	// Prefer the mirror's count of queued messages. The watchdog's is only
-	// updated once a minute, so it could be inconsistent with Uncopied. The
+	// updated once a minute, so it could be inconsistent with Unmirrored. The
 	// mirror has no counts if it's turned off here, has just started or can't
 	// read the queue. In that case, assume that nothing has been copied.
-	r.IsMirrorOff, r.Uncopied = s.IsOff, r.Queued
+	r.IsMirrorOff, r.Unmirrored = s.IsOff, r.Queued
 	if s.HasCounts {
-		r.Queued, r.Uncopied = s.Queued, s.Unmirrored
+		r.Queued, r.Unmirrored = s.Queued, s.Unmirrored
 	}
 
 	if s.Problem != nil {
-		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolUncopied, Detail: s.Problem.Error()})
+		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingQueueNotMirrored, Detail: s.Problem.Error()})
 	}
 	// Losing the same queue repeatedly suggests that the other server was
 	// cloned.

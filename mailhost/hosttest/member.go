@@ -54,9 +54,9 @@ func (h *Host) InstallPackage() *Member {
 	m := &Member{host: h}
 	m.Status.Boundary.ID, m.Status.Member.Leader = "boundary", 1
 	m.Status.Members = []api.MemberInfo{
-		{ID: 1, Name: "host1", Address: net.JoinHostPort(Addr, "8025"), Reach: api.ReachHeard},
-		{ID: 2, Name: "host2", Address: net.JoinHostPort(PeerAddr, "8025"), Reach: api.ReachHeard},
-		{ID: 3, Name: "host3", Address: net.JoinHostPort(WitnessAddr, "8025"), Reach: api.ReachHeard, Witness: true},
+		{ID: 1, Name: "host1", Address: net.JoinHostPort(Addr, "8025"), Reachability: api.Reachable},
+		{ID: 2, Name: "host2", Address: net.JoinHostPort(PeerAddr, "8025"), Reachability: api.Reachable},
+		{ID: 3, Name: "host3", Address: net.JoinHostPort(WitnessAddr, "8025"), Reachability: api.Reachable, Witness: true},
 	}
 
 	server := httptest.NewServer(http.HandlerFunc(m.serve))

@@ -201,7 +201,7 @@ func (h *host) mayBeReplaced(m api.MemberInfo) bool {
 	if !hasWitness || len(h.saved.Servers) == 0 || len(h.saved.MailHosts) == 0 {
 		return false
 	}
-	return !m.IsRunning() || m.Reach != api.ReachHeard || slices.ContainsFunc(h.saved.Servers, h.lacksMember)
+	return !m.IsRunning() || m.Reachability != api.Reachable || slices.ContainsFunc(h.saved.Servers, h.lacksMember)
 }
 
 // lacksMember reports whether the cluster has no current member at the address

@@ -30,7 +30,7 @@ func TestFirewallDoesNotReadmitAReplacedServer(t *testing.T) {
 
 			old.State = c.state
 			if !c.isHeard {
-				old.Reach = api.ReachUnheard
+				old.Reachability = api.Unreachable
 			}
 			if c.state == api.MemberRetired {
 				replacement := api.MemberInfo{ID: 4, Name: "host4", Address: net.JoinHostPort(spareAddr, "8025")}

@@ -169,11 +169,11 @@ func (h *host) chooseSMTPPort() {
 // printInvitations prints the tokens for the witness and the second server, along
 // with the remaining steps.
 func (h *host) printInvitations() error {
-	forWitness, err := h.createToken(api.TokenRequest{Witness: true, Lifetime: invitationLifetime})
+	forWitness, err := h.createToken(api.TokenRequest{Witness: true, TTL: invitationLifetime})
 	if err != nil {
 		return err
 	}
-	forServer, err := h.createToken(api.TokenRequest{Lifetime: invitationLifetime})
+	forServer, err := h.createToken(api.TokenRequest{TTL: invitationLifetime})
 	if err != nil {
 		return err
 	}

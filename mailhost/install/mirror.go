@@ -28,7 +28,7 @@ const (
 	// reconcileService runs at boot, before Postfix starts. It moves aside any
 	// queued mail that the other server has taken over, so that it isn't sent
 	// twice.
-	reconcileService = "mailraft-fence"
+	reconcileService = "mailraft-reconcile-queue"
 
 	// Values for --confirm, which send or delete stale mirrored mail.
 	confirmSendStale = "send-stale"

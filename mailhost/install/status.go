@@ -125,7 +125,7 @@ func (h *host) isUpToDate() (isUpToDate bool, notes string) {
 // repairableFindings are the watchdog's findings for which "mailraft status"
 // suggests "host connect". They can be present even if every file is correct.
 var repairableFindings = []api.FindingKind{
-	api.FindingPostfixBypass, api.FindingPostfixFallback, api.FindingProxyMisleads, api.FindingDovecotSettings,
+	api.FindingPostfixBypass, api.FindingPostfixFallback, api.FindingProxyMisrouting, api.FindingDovecotSettings,
 }
 
 // areServicesWorking reports whether everything that connecting enables and

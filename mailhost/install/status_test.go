@@ -98,7 +98,7 @@ func TestRepeatedConnectRepairs(t *testing.T) {
 			s.Must(draft.Save())
 		},
 		"finding": func(_ *testing.T, s *testServer) {
-			report := api.ServerReport{Findings: []api.Finding{{Kind: api.FindingProxyMisleads}}}
+			report := api.ServerReport{Findings: []api.Finding{{Kind: api.FindingProxyMisrouting}}}
 			s.member.Status.Servers = []api.Server{{Database: "DB1", Copy: "b", ServerReport: report}}
 		},
 		"files written but not loaded": func(t *testing.T, s *testServer) {

@@ -291,7 +291,7 @@ var listeningProcess = regexp.MustCompile(`,pid=(\d+),`)
 // delivers no mail and so generates no bounces, and it only sends alerts when
 // no other member can be the leader.
 func (h *host) routeBounces() error {
-	const parameter = "notice-next-hop"
+	const parameter = "notification-next-hop"
 	var params api.List[api.Parameter]
 	if err := h.Member.Get(h.ctx, "/v1/parameters", url.Values{"name": {parameter}}, &params); err != nil {
 		return fmt.Errorf("cannot read %s: %w", parameter, err)

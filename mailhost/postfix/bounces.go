@@ -21,7 +21,7 @@ import (
 const BouncePort = 925
 
 // The bounce listener's address, its service name for postconf, and its URL for
-// notice-next-hop.
+// notification-next-hop.
 var (
 	bounceAddress = "127.0.0.1:" + strconv.Itoa(BouncePort)
 	BounceService = bounceAddress + "/inet"

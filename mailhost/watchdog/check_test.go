@@ -158,7 +158,7 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 
 		isBroken.Store(true)
 		c.rerunAfterReload()
-		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingUncompared, "no response")
+		expect(t, "no answer", watchReports(w, 12*time.Minute), api.FindingCompareFailed, "no response")
 		if runs.Load() != 15 {
 			t.Errorf("got %d comparisons, want 15: the earlier 2, a failure, its confirmation, and one retry a minute", runs.Load())
 		}

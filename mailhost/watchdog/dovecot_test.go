@@ -34,14 +34,14 @@ func TestEachPortProblemIdentifiesTheProgramResponsible(t *testing.T) {
 	expect(t, "no HAProxy", try(), api.FindingProxyDown, "connection refused")
 
 	stop := s.startProxy("127.0.0.2", dovecot.MovedPortOffset)
-	expect(t, "HAProxy leads to another Dovecot", try(), api.FindingProxyMisleads, "127.0.0.2 instead of 127.0.0.1")
+	expect(t, "HAProxy leads to another Dovecot", try(), api.FindingProxyMisrouting, "127.0.0.2 instead of 127.0.0.1")
 	site.ActiveAddr = ""
 	expect(t, "during a switchover", try(), "", "")
 	site.ActiveAddr = site.OwnAddr
 	stop()
 
 	stop = s.startProxy("127.0.0.1", 50000)
-	expect(t, "HAProxy leads nowhere", try(), api.FindingProxyMisleads, "although the active Dovecot responds")
+	expect(t, "HAProxy leads nowhere", try(), api.FindingProxyMisrouting, "although the active Dovecot responds")
 	stop()
 
 	s.startProxy("127.0.0.1", dovecot.MovedPortOffset)
@@ -70,7 +70,7 @@ func TestEachPortProblemIdentifiesTheProgramResponsible(t *testing.T) {
 	site.OwnAddr = "127.0.0.2"
 	expect(t, "the other Dovecot runs without its ports", try(), "", "")
 	c.failingSince = time.Now().Add(-time.Hour)
-	expect(t, "only this server is refused", try(), api.FindingProxyMisleads, "cannot reach 127.0.0.1")
+	expect(t, "only this server is refused", try(), api.FindingProxyMisrouting, "cannot reach 127.0.0.1")
 }
 
 func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {

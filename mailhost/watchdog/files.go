@@ -56,7 +56,7 @@ func (c *fileComparisonCheck) run(ctx context.Context, info runInfo) []api.Findi
 
 	grace := fileGraceIntervals * c.Interval
 	if c.failure != nil && time.Since(c.failedSince) >= grace {
-		return newFinding(api.FindingFilesUncompared, "%s", firstLine(c.failure))
+		return newFinding(api.FindingFileCompareFailed, "%s", firstLine(c.failure))
 	}
 
 	var overdue []string

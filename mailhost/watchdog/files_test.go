@@ -45,7 +45,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 
 		failure = errNoResponse
 		expect(t, "a short outage", after(59), "", "")
-		expect(t, "a long outage", after(10), api.FindingFilesUncompared, "no response")
+		expect(t, "a long outage", after(10), api.FindingFileCompareFailed, "no response")
 		failure = nil
 		expect(t, "after the outage", after(1), "", "")
 	})

@@ -27,7 +27,7 @@ import (
 // work out which program is at fault:
 //
 //   - FindingProxyDown: our HAProxy isn't answering on the port.
-//   - FindingProxyMisleads: it's running, but clients don't reach the active
+//   - FindingProxyMisrouting: it's running, but clients don't reach the active
 //     Dovecot through it.
 //   - FindingDovecotPort: Dovecot itself sends no greeting.
 
@@ -56,7 +56,7 @@ var (
 
 // misroutedError means that our HAProxy answers on its stats socket, but the
 // greeting didn't come through it from the active Dovecot. It's reported as
-// FindingProxyMisleads even if it holds errNoProxy. A bare errNoProxy means
+// FindingProxyMisrouting even if it holds errNoProxy. A bare errNoProxy means
 // that the stats socket didn't answer either, which is FindingProxyDown.
 type misroutedError struct{ error }
 
@@ -121,7 +121,7 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 	case result.err == nil:
 		return nil // the other server checks its own certificate
 	case errors.As(result.err, new(misroutedError)):
-		return fault(api.FindingProxyMisleads, result.err.Error())
+		return fault(api.FindingProxyMisrouting, result.err.Error())
 	case !result.isConnected, errors.Is(result.err, errNoProxy):
 		return fault(api.FindingProxyDown, describeError(result.err))
 	}
@@ -144,9 +144,9 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 	case direct.err == nil && c.queryPacing(ctx).isActive:
 		return nil // the probe was waiting its turn
 	case direct.err == nil:
-		return fault(api.FindingProxyMisleads, describeError(result.err)+", although the active Dovecot responds at "+site.ActiveAddr)
+		return fault(api.FindingProxyMisrouting, describeError(result.err)+", although the active Dovecot responds at "+site.ActiveAddr)
 	case isUnreachable && !site.isSelfActive():
-		return fault(api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, describeError(direct.err)))
+		return fault(api.FindingProxyMisrouting, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, describeError(direct.err)))
 	}
 	return []portFault{{kind: api.FindingDovecotPort, port: port.Moved(), text: describeError(direct.err)}}
 }
@@ -158,7 +158,7 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 // If the active server hasn't reported a problem after enough time to do so,
 // its Dovecot must be working locally. The problem is then between the servers,
 // such as a firewall, so those faults are kept and changed to
-// FindingProxyMisleads.
+// FindingProxyMisrouting.
 func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept []portFault) {
 	// Don't count the time during which the active server is faulty.
 	// c.failingSince stays cleared unless the loop finds a FindingDovecotPort
@@ -178,7 +178,7 @@ func (c *portCheck) dropActiveServerFaults(site Site, faults []portFault) (kept 
 		c.failingSince = since
 		timeToReport := activeDetectIntervals*c.Interval + 2*c.retryDelay() + 2*reportInterval // time to detect, confirm and report it
 		if time.Since(since) > timeToReport {
-			f.kind, f.text = api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, f.text)
+			f.kind, f.text = api.FindingProxyMisrouting, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, f.text)
 			kept = append(kept, f)
 		}
 	}

@@ -200,7 +200,7 @@ func (c *selfTestCheck) run(ctx context.Context, info runInfo) []api.Finding {
 		return newFinding(api.FindingIMAPBroken, "%s", firstLine(c.failure))
 	}
 	if c.failure != nil {
-		return newFinding(api.FindingSelfTest, "%s", firstLine(c.failure))
+		return newFinding(api.FindingSelfTestFailed, "%s", firstLine(c.failure))
 	}
 	return nil
 }
@@ -250,7 +250,7 @@ func (c *comparisonCheck) run(ctx context.Context, info runInfo) []api.Finding {
 	}
 
 	if c.failure != nil {
-		return newFinding(api.FindingUncompared, "%s", firstLine(c.failure))
+		return newFinding(api.FindingCompareFailed, "%s", firstLine(c.failure))
 	}
 	return nil
 }

@@ -184,13 +184,13 @@ func (w *Watchdog) listChecks() []*check {
 		checks = append(checks, newCheck(api.FindingOutdated, w.checkOutdated))
 	}
 	if w.SelfTest != nil {
-		checks = append(checks, newSlowCheck(api.FindingSelfTest, (&selfTestCheck{Watchdog: w, settings: settings}).run))
+		checks = append(checks, newSlowCheck(api.FindingSelfTestFailed, (&selfTestCheck{Watchdog: w, settings: settings}).run))
 	}
 	if w.Compare != nil {
-		checks = append(checks, newSlowCheck(api.FindingUncompared, (&comparisonCheck{Watchdog: w}).run))
+		checks = append(checks, newSlowCheck(api.FindingCompareFailed, (&comparisonCheck{Watchdog: w}).run))
 	}
 	if w.CompareFiles != nil {
-		checks = append(checks, newSlowCheck(api.FindingFilesUncompared, (&fileComparisonCheck{Watchdog: w}).run))
+		checks = append(checks, newSlowCheck(api.FindingFileCompareFailed, (&fileComparisonCheck{Watchdog: w}).run))
 	}
 	return checks
 }
@@ -287,10 +287,10 @@ func (w *Watchdog) querySite(ctx context.Context) (Site, error) {
 var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
 	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
-	api.FindingSelfTest:       {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
+	api.FindingSelfTestFailed: {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
 	api.FindingStateDisk:      {api.FindingDiskUnusable},
 	api.FindingIMAPBroken:     {api.FindingDovecotSettings},
-	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisleads, api.FindingFirewallMissing},
+	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisrouting, api.FindingFirewallMissing},
 }
 
 // buildReport combines the latest measurements and confirmed findings. It

@@ -264,7 +264,7 @@ func TestCommand(t *testing.T) {
 func TestFailoverAlertMentionsFailback(t *testing.T) {
 	for want, d := range map[string]api.Database{
 		"It will not switch back automatically.":      {Name: "DB1", Active: "b"},
-		"It may switch back to copy a automatically.": {Name: "DB1", Active: "b", Designated: "a"},
+		"It may switch back to copy a automatically.": {Name: "DB1", Active: "b", FailbackCopy: "a"},
 		"It has since switched to copy a.":            {Name: "DB1", Active: "a"},
 	} {
 		st := &api.Status{Databases: []api.Database{d}}

@@ -43,7 +43,7 @@ const maxRecipients = 100
 func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.State.View()
 	// Expand the address into recipients, allowing those outside our own
-	// domains. DSNDirectory is the usual directory, unless notice-next-hop is
+	// domains. DSNDirectory is the usual directory, unless notification-next-hop is
 	// set to send all bounces and alerts to one server. The ignored result
 	// lists the groups that weren't fully expanded.
 	const mayRelay = true

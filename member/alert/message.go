@@ -62,15 +62,13 @@ func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.Aler
 // describeFailback returns a sentence saying whether d will stay on the copy
 // that it failed over to. d is nil if the database has been removed.
 //
-// d.Designated is the copy that users are due to return to after its server was
-// rebooted or reverted to a snapshot. The switch back isn't guaranteed, and the
-// status lists any obstacle.
+// A pending failback isn't guaranteed, and the status lists any obstacle.
 func describeFailback(d *api.Database, failedOverTo string) string {
 	switch {
 	case d != nil && d.Active != failedOverTo:
 		return fmt.Sprintf("It has since switched to copy %s.", d.Active)
-	case d != nil && d.Designated != "":
-		return fmt.Sprintf("It may switch back to copy %s automatically.", d.Designated)
+	case d != nil && d.FailbackCopy != "":
+		return fmt.Sprintf("It may switch back to copy %s automatically.", d.FailbackCopy)
 	}
 	return "It will not switch back automatically."
 }

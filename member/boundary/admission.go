@@ -242,8 +242,8 @@ func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text
 	return token.String(), command.TokenAdd{
 		Hash:    token.Hash(),
 		Role:    req.Role,
-		Until:   now.Add(req.Lifetime.Std()),
-		Uses:    req.Uses,
+		Until:   now.Add(req.TTL.Std()),
+		Uses:    req.MaxUses,
 		Replace: req.Replace,
 		By:      req.By,
 		Reason:  req.Reason,

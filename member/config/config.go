@@ -121,14 +121,14 @@ type Log struct {
 // Content limits the background tasks that fetch missing message content
 // (refill) and check it for corruption (scrub). Rates are in bytes per second.
 type Content struct {
-	RefillRate string `toml:"refill-rate"` // default 200MiB; undelivered messages are exempt
-	ScrubRate  string `toml:"scrub-rate"`  // default 8MiB; 0 disables periodic scrubs
-	ScrubEvery string `toml:"scrub-every"` // delay between the end of one scrub and the next; default 1d
+	RefillRate    string `toml:"refill-rate"`    // default 200MiB; undelivered messages are exempt
+	ScrubRate     string `toml:"scrub-rate"`     // default 8MiB; 0 disables periodic scrubs
+	ScrubInterval string `toml:"scrub-interval"` // delay between the end of one scrub and the next; default 1d
 
 	// Parsed from the fields above by Config.Complete.
-	RefillBytes   int64         `toml:"-"`
-	ScrubBytes    int64         `toml:"-"`
-	ScrubInterval time.Duration `toml:"-"`
+	RefillBytes int64         `toml:"-"`
+	ScrubBytes  int64         `toml:"-"`
+	ScrubDelay  time.Duration `toml:"-"`
 }
 
 // Load reads and validates the configuration file at path, and applies
@@ -206,9 +206,9 @@ func (c *Config) Check() error {
 
 // Warnings describes likely mistakes that don't prevent the member from running.
 func (c *Config) Warnings() (list []string) {
-	if name := cmp.Or(c.Deliver.Hello, c.Hostname); !strings.Contains(name, ".") {
+	if name := cmp.Or(c.Deliver.HELOName, c.Hostname); !strings.Contains(name, ".") {
 		list = append(list, fmt.Sprintf("HELO name %q is not fully qualified, so other servers will reject mail from this host; "+
-			"set hostname or deliver.hello to a name such as mx1.example.org", name))
+			"set hostname or deliver.helo-name to a name such as mx1.example.org", name))
 	}
 	if _, err := os.Stat(c.SMTP.Auth.Dovecot); c.SMTP.Auth.Dovecot != "" && err != nil {
 		list = append(list, fmt.Sprintf("smtp.auth.dovecot: users cannot log in: %v; check the path and start Dovecot", err))
@@ -292,15 +292,15 @@ func (c *Config) parseQuantities() error {
 		return err
 	}
 
-	c.Content.ScrubEvery = cmp.Or(c.Content.ScrubEvery, "1d")
-	d, err := mail.ParseDuration(c.Content.ScrubEvery)
+	c.Content.ScrubInterval = cmp.Or(c.Content.ScrubInterval, "1d")
+	d, err := mail.ParseDuration(c.Content.ScrubInterval)
 	if err == nil && d == 0 {
 		err = errors.New("must be greater than 0")
 	}
 	if err != nil {
-		return fmt.Errorf("content.scrub-every: %w", err)
+		return fmt.Errorf("content.scrub-interval: %w", err)
 	}
-	c.Content.ScrubInterval = d
+	c.Content.ScrubDelay = d
 	return nil
 }
 

@@ -30,7 +30,7 @@ func TestDeliverConfig(t *testing.T) {
 		}
 		return Load(path)
 	}
-	c, err := load("hello = \"out.example\"\nsource-address = [\"127.0.0.5\", \"::1\"]\nresolvers = [\"127.0.0.1\", \"[::1]:5353\", \"::1\"]\n" +
+	c, err := load("helo-name = \"out.example\"\nsource-address = [\"127.0.0.5\", \"::1\"]\nresolvers = [\"127.0.0.1\", \"[::1]:5353\", \"::1\"]\n" +
 		"[deliver.credential.isp]\nhosts = [\"relay.test\"]\nuser = \"u\"\npassword-file = \"" + password + "\"\n")
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +124,7 @@ func TestUnqualifiedEHLONameWarns(t *testing.T) {
 		{"mx1", "out.example.org", false},
 		{"mx1.example.org", "out", true},
 	} {
-		c := Config{Hostname: tt.hostname, Deliver: Deliver{Hello: tt.hello}}
+		c := Config{Hostname: tt.hostname, Deliver: Deliver{HELOName: tt.hello}}
 		if got := c.Warnings(); (len(got) > 0) != tt.warns {
 			t.Errorf("hostname %q, hello %q: %q", tt.hostname, tt.hello, got)
 		}

@@ -18,7 +18,7 @@ import (
 // addresses, DNS resolvers and credentials. Settings for an individual next hop
 // are replicated instead; see "mailraft directory next-hop".
 type Deliver struct {
-	Hello           string   `toml:"hello"`           // EHLO name; defaults to Config.Hostname
+	HELOName        string   `toml:"helo-name"`       // EHLO name; defaults to Config.Hostname
 	SourceAddresses []string `toml:"source-address"`  // at most one IPv4 and one IPv6; chosen by the OS if unset
 	Resolvers       []string `toml:"resolvers"`       // DNS resolvers as IP[:port]; default from /etc/resolv.conf
 	MaxConnections  int      `toml:"connections-max"` // concurrent deliveries; default 100

@@ -401,10 +401,10 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		j.RequestedAt = request.Created
 		j.AllowDuplicates = request.AllowDuplicates
 	}
-	// Apart from resubmissions, only DSNs have m.Origin set. NoticeNextHop is
+	// Apart from resubmissions, only DSNs have m.Origin set. NotificationNextHop is
 	// the server, if any, that's configured to relay them.
 	isDSN := !m.Origin.IsZero() && m.Request == 0
-	j.ToNoticeHop = isDSN && to.Key == mail.QueueRelay.Key(q.params.NoticeNextHop)
+	j.ToNotificationHop = isDSN && to.Key == mail.QueueRelay.Key(q.params.NotificationNextHop)
 	// j.Origin isn't the same as m.Origin. It's the message that m resubmits,
 	// or that m was split from when a large group was expanded.
 	if id := tables.OriginOf(m); id != m.ID {

@@ -14,8 +14,6 @@ import (
 // Recovery reports what may be lost if the cluster continues with only this
 // member. Administrators review it before confirming a recovery, and use it to
 // choose between survivors. It's based solely on this member's disk.
-//
-// A message is "unstored" if this member should have its content but doesn't.
 type Recovery struct {
 	Boundary   string        `json:"boundary"` // cluster ID
 	Name       string        `json:"name"`
@@ -41,10 +39,10 @@ type Recovery struct {
 	Active    int          `json:"active"`    // messages awaiting delivery
 	Uncertain int          `json:"uncertain"` // messages accepted after CertainIndex
 
-	// Unstored lists the messages whose content is missing from this disk.
-	Unstored       []api.Unstored `json:"unstored"`
-	UnstoredActive int            `json:"unstored_active"` // unstored messages awaiting delivery
-	UnstoredBytes  int64          `json:"unstored_bytes"`
+	// MissingContent lists the messages whose content is missing from this disk.
+	MissingContent       []api.MissingContent `json:"missing_content"`
+	MissingContentActive int                  `json:"missing_content_active"` // those that are awaiting delivery
+	MissingContentBytes  int64                `json:"missing_content_bytes"`
 
 	// Elsewhere counts the messages that this member was never meant to store,
 	// either because they belong to another shard or because it's a witness. They
@@ -106,28 +104,28 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 		if !placement.MustBeStoredBy(&p.self) {
 			r.Elsewhere++
 		} else if _, ok := contents.Stat(placement.ID); !ok {
-			p.addUnstored(id)
+			p.addMissingContent(id)
 		}
 	}
 	return nil
 }
 
-func (p *recoveryPlan) addUnstored(id mail.ID) {
+func (p *recoveryPlan) addMissingContent(id mail.ID) {
 	m, ok := p.state.Message(id)
 	if !ok {
 		return
 	}
 	r := &p.report
-	r.Unstored = append(r.Unstored, UnstoredOf(m))
-	r.UnstoredBytes += m.Content.Size
+	r.MissingContent = append(r.MissingContent, MissingContentOf(m))
+	r.MissingContentBytes += m.Content.Size
 	if m.Active() {
-		r.UnstoredActive++
+		r.MissingContentActive++
 	}
 }
 
-// UnstoredOf returns the API description of a message whose content is missing.
-func UnstoredOf(m *tables.Message) api.Unstored {
-	return api.Unstored{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: m.Active()}
+// MissingContentOf returns the API description of a message whose content is missing.
+func MissingContentOf(m *tables.Message) api.MissingContent {
+	return api.MissingContent{ID: m.ID, Sender: m.Envelope.ReversePath, Size: m.Content.Size, Active: m.Active()}
 }
 
 // Warnings explains the consequences of the recovery, for display alongside the report.

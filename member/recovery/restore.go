@@ -34,13 +34,13 @@ type RestoreRequest struct {
 
 // Restoration is the result of [Restore].
 type Restoration struct {
-	Boundary string        `json:"boundary"` // new cluster's ID
-	Name     string        `json:"name"`
-	Member   string        `json:"member"`
-	MemberID mail.MemberID `json:"queue_database_id"`
-	Backup   backup.Header `json:"backup"`
-	Counts   backup.Counts `json:"counts"`
-	Unstored int           `json:"unstored"` // messages whose content wasn't in the backup
+	Boundary       string        `json:"boundary"` // new cluster's ID
+	Name           string        `json:"name"`
+	Member         string        `json:"member"`
+	MemberID       mail.MemberID `json:"queue_database_id"`
+	Backup         backup.Header `json:"backup"`
+	Counts         backup.Counts `json:"counts"`
+	MissingContent int           `json:"missing_content"` // messages whose content wasn't in the backup
 }
 
 // fileRestoring marks a restore in progress. If a later restore finds it, the
@@ -286,7 +286,7 @@ func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.
 // configuration containing only this member, commands that mark any content
 // missing from the backup as lost, and finally refound, which records that the
 // member has all the rest. The commands are timestamped with the time of the
-// backup. It also sets r.Unstored.
+// backup. It also sets r.MissingContent.
 func (rs *restorer) firstEntries(refound command.Refound, r *Restoration) ([]*raft.Log, error) {
 	v := rs.FSM.View()
 	defer v.Close()
@@ -297,7 +297,7 @@ func (rs *restorer) firstEntries(refound command.Refound, r *Restoration) ([]*ra
 			missing = append(missing, messageID)
 		}
 	}
-	r.Unstored = len(missing)
+	r.MissingContent = len(missing)
 
 	log := newSoleMemberLog(refound.First, r.Backup.Time)
 	for batch := range slices.Chunk(missing, command.MaxContentLost) {

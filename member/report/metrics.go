@@ -52,11 +52,11 @@ func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repa
 	w.Counter("content_syncs_total", "Content segment syncs.", float64(s.Syncs))
 	w.Counter("content_records_total", "Records written to content segments.", float64(s.Records))
 	w.Counter("content_written_bytes_total", "Bytes written to content segments.", float64(s.Written))
-	w.Counter("content_damages_total", "Corrupt regions found in content segments.", float64(s.Corruptions))
+	w.Counter("content_corrupt_regions_total", "Corrupt regions found in content segments.", float64(s.Corruptions))
 
 	w.Counter("replica_sent_bytes_total", "Bytes of message content sent to other members.", float64(r.SentBytes))
 	w.Counter("replica_received_bytes_total", "Bytes of message content received from other members.", float64(r.ReceivedBytes))
-	w.Counter("replica_left_out_total", "Uploads that continued without a failed or slow member.",
+	w.Counter("replica_skipped_total", "Uploads that continued without a failed or slow member.",
 		float64(r.Dropped))
 	w.Counter("replica_pulls_total", "Content blobs fetched from other members.", float64(r.Pulls))
 	for _, p := range r.Peers {
@@ -71,14 +71,14 @@ func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repa
 
 	f := repairer.Progress()
 	w.Gauge("refill_missing_bytes", "Bytes of missing content that this member needs to fetch.", float64(f.MissingBytes))
-	w.Gauge("refill_left_seconds", "Estimated time to fetch the missing content, or 0 if unknown.",
+	w.Gauge("refill_remaining_seconds", "Estimated time to fetch the missing content, or 0 if unknown.",
 		f.RemainingTime.Std().Seconds())
 	w.Gauge("refill_unavailable", "Missing content blobs that could not be fetched yet.", float64(f.Unavailable))
 	w.Gauge("content_lost", "Messages whose content is missing from all members, capped at 50,000.", float64(repairer.CountLost()))
-	w.Counter("refill_looked_total", "Messages checked for missing content.", float64(repairer.Checked()))
+	w.Counter("refill_checked_total", "Messages checked for missing content.", float64(repairer.Checked()))
 	w.Counter("refill_fetched_total", "Missing content blobs fetched from other members.", float64(f.Fetched))
 	w.Counter("refill_fetched_bytes_total", "Bytes of missing content fetched from other members.", float64(f.FetchedBytes))
-	w.Counter("content_damaged_total", "Corrupt content blobs found on this member.", float64(f.Damaged))
+	w.Counter("content_corrupt_blobs_total", "Corrupt content blobs found on this member.", float64(f.Damaged))
 	w.Counter("content_repaired_total", "Corrupt content blobs repaired from another member.", float64(f.Repaired))
 }
 
@@ -94,7 +94,7 @@ func WriteMilterMetrics(w metric.Writer, milters []*milter.Filter) {
 		}
 		w.Counter("milter_messages_total", "Messages checked by a milter.", float64(s.Messages), "milter", s.Name)
 		w.Counter("milter_seconds_total", "Time spent waiting for a milter.", s.WaitTime.Seconds(), "milter", s.Name)
-		w.Gauge("milter_away", "1 if a milter is unreachable or failing.", metric.Bool(s.Unavailable), "milter", s.Name)
+		w.Gauge("milter_unreachable", "1 if a milter is unreachable or failing.", metric.Bool(s.Unavailable), "milter", s.Name)
 		w.Gauge("milter_connections", "Open connections to a milter.", float64(s.Open), "milter", s.Name)
 	}
 }

@@ -134,7 +134,7 @@ func RejectionReason(checks []api.Check, milters []*milter.Filter, ports *ingres
 	// A milter that's reachable but failing needs more mail to show that it has
 	// recovered, so don't turn clients away.
 	for _, filter := range milters {
-		if f := filter.State(); !f.Reachable && f.WhenAway == milter.Tempfail {
+		if f := filter.State(); !f.Reachable && f.DefaultAction == milter.Tempfail {
 			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) is not responding: %s", f.Name, f.Address, f.Error)}
 		}
 	}

@@ -57,16 +57,16 @@ func Milters(milters []*milter.Filter) (views []api.Milter) {
 	for _, f := range milters {
 		s := f.State()
 		v := api.Milter{
-			Name:        s.Name,
-			Address:     s.Address,
-			WhenAway:    s.WhenAway.String(),
-			Away:        s.Unavailable,
-			Error:       s.Error,
-			Connections: s.Open,
-			Verdicts:    s.Verdicts,
+			Name:          s.Name,
+			Address:       s.Address,
+			DefaultAction: s.DefaultAction.String(),
+			Unreachable:   s.Unavailable,
+			Error:         s.Error,
+			Connections:   s.Open,
+			Verdicts:      s.Verdicts,
 		}
 		if s.Unavailable {
-			v.AwayFor = mail.DurationOf(time.Since(s.Since))
+			v.UnreachableFor = mail.DurationOf(time.Since(s.Since))
 		}
 		views = append(views, v)
 	}

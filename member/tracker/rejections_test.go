@@ -273,7 +273,7 @@ func TestASearchFindsTheLatestAttemptOfAClient(t *testing.T) {
 		tr.Reject(at, rejectionOf("198.51.100.1", "anna@example.org"))
 	}
 	for since, want := range map[mail.Time]int{last: 1, last + 1: 0} {
-		if got := search(t, tr, api.Filter{Recipient: "anna@example.org", Newer: api.MomentAt(since)}); len(got) != want {
+		if got := search(t, tr, api.Filter{Recipient: "anna@example.org", NewerThan: api.MomentAt(since)}); len(got) != want {
 			t.Errorf("found %q since %s, want %d records", got, since, want)
 		}
 	}

@@ -63,16 +63,16 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	p := v.Params()
 	s := searcher{tracker: t, view: v, query: q, selection: selection, tracksSubjects: p.TrackingSubjects}
 	now := v.Applied().Time
-	// The filter asks for messages that are newer than q.Newer, older than
-	// q.Older and below the cursor, q.Before. Each is zero if unset.
-	s.since = q.Newer.Resolve(now)
+	// The filter asks for messages that are newer than q.NewerThan, older than
+	// q.OlderThan and below the cursor, q.Before. Each is zero if unset.
+	s.since = q.NewerThan.Resolve(now)
 	if len(q.IDs) > 0 {
 		s.onlyID = q.IDs[0]
 	}
 
 	before := mail.NewID(endOfTime, 0, 0)
-	if !q.Older.IsZero() {
-		before = mail.NewID(q.Older.Resolve(now), 0, 0)
+	if !q.OlderThan.IsZero() {
+		before = mail.NewID(q.OlderThan.Resolve(now), 0, 0)
 	}
 	if !q.Before.IsZero() {
 		before = olderID(before, q.Before)

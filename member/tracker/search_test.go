@@ -33,25 +33,25 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 			query api.Filter
 			want  []string
 		}{
-			{api.Filter{Words: "Anna"}, []string{johanna, anna}},
-			{api.Filter{Words: "anna@example.org"}, []string{anna}},
-			{api.Filter{Words: "<anna@example.org>"}, []string{anna}},
-			{api.Filter{Words: "meier lieferant"}, []string{meier}},
-			{api.Filter{Words: "4C1B2DE52D"}, []string{meier}},
+			{api.Filter{Search: "Anna"}, []string{johanna, anna}},
+			{api.Filter{Search: "anna@example.org"}, []string{anna}},
+			{api.Filter{Search: "<anna@example.org>"}, []string{anna}},
+			{api.Filter{Search: "meier lieferant"}, []string{meier}},
+			{api.Filter{Search: "4C1B2DE52D"}, []string{meier}},
 			{api.Filter{Client: "203.0.113.5"}, []string{meier}},
-			{api.Filter{Words: "@liefer*"}, []string{meier}},
-			{api.Filter{Words: "anna@example.org rechnung märz"}, []string{anna}},
-			{api.Filter{Words: "anna@example.org @example.net"}, []string{anna}},
-			{api.Filter{Words: "anna@example.org @lieferant.test"}, nil},
-			{api.Filter{Words: "anna invoice"}, nil},
-			{api.Filter{Words: "DB1"}, nil}, // appears in the record, but not in an address
-			{api.Filter{Words: "2@example.net"}, []string{anna}},
-			{api.Filter{Words: "請求書"}, []string{johanna}},
+			{api.Filter{Search: "@liefer*"}, []string{meier}},
+			{api.Filter{Search: "anna@example.org rechnung märz"}, []string{anna}},
+			{api.Filter{Search: "anna@example.org @example.net"}, []string{anna}},
+			{api.Filter{Search: "anna@example.org @lieferant.test"}, nil},
+			{api.Filter{Search: "anna invoice"}, nil},
+			{api.Filter{Search: "DB1"}, nil}, // appears in the record, but not in an address
+			{api.Filter{Search: "2@example.net"}, []string{anna}},
+			{api.Filter{Search: "請求書"}, []string{johanna}},
 			{api.Filter{Subject: "請求書 abc"}, []string{johanna}},
 			{api.Filter{Subject: "書請"}, nil},
 		} {
 			if got := search(t, tr, c.query); !slices.Equal(got, c.want) {
-				t.Errorf("%s, %q: found %q, want %q", when, c.query.Words+c.query.Subject, got, c.want)
+				t.Errorf("%s, %q: found %q, want %q", when, c.query.Search+c.query.Subject, got, c.want)
 			}
 		}
 	}
@@ -73,7 +73,7 @@ func TestWordsAreNotFoundInUntrackedSubjects(t *testing.T) {
 	b.accept("anna@example.org", "secret")
 	follow(t, tr)
 	b.apply(func(tx *tables.Tx) { tx.PutParam("tracking-subjects", "false") })
-	if got := search(t, tr, api.Filter{Words: "secret"}); got != nil {
+	if got := search(t, tr, api.Filter{Search: "secret"}); got != nil {
 		t.Errorf("found %q", got)
 	}
 }
@@ -105,15 +105,15 @@ func TestResubmittedMessageIsListedOnce(t *testing.T) {
 	}{
 		"all mail":                       {api.Filter{}, original},
 		"waiting mail":                   {api.Filter{States: []api.State{api.StatePending}}, again},
-		"a recipient that got it later":  {api.Filter{Words: "moved"}, moved},
-		"a period without the first one": {api.Filter{Words: "anna", Newer: api.MomentAt(again.Time())}, again},
+		"a recipient that got it later":  {api.Filter{Search: "moved"}, moved},
+		"a period without the first one": {api.Filter{Search: "anna", NewerThan: api.MomentAt(again.Time())}, again},
 	} {
 		c.query.Limit = 1 // so that the resubmissions aren't on the same page as the original
 		found, err := tr.SearchAll(t.Context(), c.query)
 		if err != nil || len(found.Items) != 1 || found.Items[0].ID != c.want || found.More {
 			t.Fatalf("%s: found %+v (%v), want only %s", name, found, err, c.want)
 		}
-		if got := found.Items[0].Detail.Recipients[0].SentAgain; c.want == original && got != api.StatePending {
+		if got := found.Items[0].Detail.Recipients[0].ResubmitState; c.want == original && got != api.StatePending {
 			t.Errorf("original shows its latest resubmission as %q, want pending", got)
 		}
 	}
@@ -153,7 +153,7 @@ func TestAQueuedMessageIsFoundAfterItsRecordHasExpired(t *testing.T) {
 	if err := tr.trim(); err != nil {
 		t.Fatal(err)
 	}
-	if got := search(t, tr, api.Filter{Words: "anna"}); len(got) != 1 {
+	if got := search(t, tr, api.Filter{Search: "anna"}); len(got) != 1 {
 		t.Errorf("found %q", got)
 	}
 }
@@ -180,7 +180,7 @@ func TestSearchReportsTimeoutAndCanResume(t *testing.T) {
 	}
 	slices.Reverse(want)
 	var got []mail.ID
-	q := api.Filter{Words: "anna", Limit: math.MaxInt}
+	q := api.Filter{Search: "anna", Limit: math.MaxInt}
 	for round := range messages {
 		found, err := tr.SearchAll(t.Context(), q)
 		if err != nil {
@@ -226,7 +226,7 @@ func BenchmarkSearchWithoutMatch(b *testing.B) {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		if found, err := tr.SearchAll(b.Context(), api.Filter{Words: "lieferant", Limit: 50}); err != nil || found.More {
+		if found, err := tr.SearchAll(b.Context(), api.Filter{Search: "lieferant", Limit: 50}); err != nil || found.More {
 			b.Fatalf("%+v: %v", found, err)
 		}
 	}
@@ -247,7 +247,7 @@ func TestRecordsOfSubaddressesAreFoundByTheirUser(t *testing.T) {
 	}
 
 	const anna = "anna@example.org"
-	for _, query := range []api.Filter{{Recipient: anna}, {Address: anna}, {Words: anna}} {
+	for _, query := range []api.Filter{{Recipient: anna}, {Address: anna}, {Search: anna}} {
 		if got := search(t, tr, query); !slices.Equal(got, []string{"anna+shop@example.org delivered"}) {
 			t.Errorf("%+v finds %q", query, got)
 		}

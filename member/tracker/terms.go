@@ -46,7 +46,7 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 		lists = append(lists, []string{termSubject + word})
 	}
 	// Words other than addresses match as substrings, so the index can't look them up.
-	for word := range strings.FieldsSeq(f.Words) {
+	for word := range strings.FieldsSeq(f.Search) {
 		if api.IsAddress(word) { // could also be a Message-ID
 			addName(word, senderOrRecipient, termMessageID+"<"+strings.Trim(word, "<>")+">")
 		}

@@ -162,7 +162,7 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	id := b.accept("anna@example.org", "Grüße from Rome")
 	b.accept("bob@example.org", "lunch")
 	queries := map[string]api.Filter{
-		"ID": {IDs: []mail.ID{id}}, "filters without an index": {Words: "rom", States: []api.State{api.StateAll}, MaxSize: 1 << 30},
+		"ID": {IDs: []mail.ID{id}}, "filters without an index": {Search: "rom", States: []api.State{api.StateAll}, MaxSize: 1 << 30},
 		"Message-ID": {MessageID: "2@example.net"}, "recipient": {Recipient: "Anna@example.org"}, "address": {Address: "<anna@example.org>"},
 		"word": {Subject: "grüße"}, "words in another order": {Subject: "ROME from"}, "several conditions": {Sender: "@example.net", Client: "192.0.2.7", User: "Ann", Subject: "rome"},
 	}
@@ -260,8 +260,8 @@ func TestAnIDFindsAnExpiredMessageAfterItsResubmissions(t *testing.T) {
 		"only the ID":         {api.Filter{IDs: []mail.ID{original}}, []string{"again@example.org delivered", "anna@example.org delivered"}},
 		"with a recipient":    {api.Filter{IDs: []mail.ID{original}, Recipient: "anna@example.org"}, []string{"anna@example.org delivered"}},
 		"with another result": {api.Filter{IDs: []mail.ID{original}, States: []api.State{"failed"}}, nil},
-		"with a later start":  {api.Filter{IDs: []mail.ID{original}, Newer: api.MomentAt(again.Time())}, []string{"again@example.org delivered"}},
-		"with an earlier end": {api.Filter{IDs: []mail.ID{original}, Older: api.MomentAt(original.Time())}, nil},
+		"with a later start":  {api.Filter{IDs: []mail.ID{original}, NewerThan: api.MomentAt(again.Time())}, []string{"again@example.org delivered"}},
+		"with an earlier end": {api.Filter{IDs: []mail.ID{original}, OlderThan: api.MomentAt(original.Time())}, nil},
 	} {
 		if got := search(t, tr, c.q); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %q, expected %q", name, got, c.want)

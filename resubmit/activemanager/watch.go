@@ -67,7 +67,7 @@ type Finding struct {
 	For      mail.Duration `json:"for"`            // how long Healthy has had its current value
 	Text     string        `json:"text,omitempty"` // error from the last probe or test message
 
-	Unwritable bool `json:"stores_nothing,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
+	Unwritable bool `json:"unwritable,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
 	// Test says whether a test message was stored, rejected or inconclusive.
 	// It's empty if there's no result to report.
 	Test TestResult `json:"test,omitempty"`

@@ -44,11 +44,11 @@ type Limits struct {
 	// or the EHLO reply: "refuse" (the default) or "allow".
 	EarlyTalkers string `toml:"early-talkers"`
 
-	CommandTime     string `toml:"command-time"`     // timeout for the next command; default 5m
-	BlockTime       string `toml:"block-time"`       // timeout for the next block of message data; default 3m
-	TransactionTime string `toml:"transaction-time"` // timeout from MAIL to the end of the message; default 1h
-	HandshakeTime   string `toml:"handshake-time"`   // TLS handshake timeout; default 30s
-	ProxyTime       string `toml:"proxy-time"`       // PROXY header timeout; default 5s
+	CommandTimeout     string `toml:"command-timeout"`     // timeout for the next command; default 5m
+	DataTimeout        string `toml:"data-timeout"`        // timeout for the next block of message data; default 3m
+	TransactionTimeout string `toml:"transaction-timeout"` // timeout from MAIL to the end of the message; default 1h
+	HandshakeTimeout   string `toml:"handshake-timeout"`   // TLS handshake timeout; default 30s
+	ProxyTimeout       string `toml:"proxy-timeout"`       // PROXY header timeout; default 5s
 	// MinRate is the minimum average transfer rate for a message, in bytes per
 	// second. The default is 100.
 	MinRate int64 `toml:"rate-min"`
@@ -150,11 +150,11 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 		minimum, maximum time.Duration
 	}{
 		{"greet-delay", "0s", &l.GreetDelay, &out.GreetDelay, 0, time.Minute},
-		{"command-time", "5m", &l.CommandTime, &t.Command, time.Second, time.Hour},
-		{"block-time", "3m", &l.BlockTime, &t.Block, time.Second, time.Hour},
-		{"transaction-time", "1h", &l.TransactionTime, &t.Message, time.Second, 24 * time.Hour},
-		{"handshake-time", "30s", &l.HandshakeTime, &t.Handshake, time.Second, 5 * time.Minute},
-		{"proxy-time", "5s", &l.ProxyTime, &t.Proxy, 100 * time.Millisecond, time.Minute},
+		{"command-timeout", "5m", &l.CommandTimeout, &t.Command, time.Second, time.Hour},
+		{"data-timeout", "3m", &l.DataTimeout, &t.Block, time.Second, time.Hour},
+		{"transaction-timeout", "1h", &l.TransactionTimeout, &t.Message, time.Second, 24 * time.Hour},
+		{"handshake-timeout", "30s", &l.HandshakeTimeout, &t.Handshake, time.Second, 5 * time.Minute},
+		{"proxy-timeout", "5s", &l.ProxyTimeout, &t.Proxy, 100 * time.Millisecond, time.Minute},
 	} {
 		*setting.text = cmp.Or(*setting.text, setting.fallback)
 		d, err := mail.ParseDuration(*setting.text)

@@ -37,9 +37,9 @@ func TestLimits(t *testing.T) {
 		"exempt-networks: \"localhost\"":                  {ExemptNetworks: []string{"localhost"}},
 		"did you mean 10.1.0.0/16?":                       {ExemptNetworks: []string{"10.1.2.3/16"}},
 		"message-rate: invalid rate \"5\"":                {MessageRate: "5"},
-		"command-time: 0s: must be between 1s and 1h":     {CommandTime: "0s"},
+		"command-timeout: 0s: must be between 1s and 1h":  {CommandTimeout: "0s"},
 		"greet-delay: 5m: must be between 0s and 1m":      {GreetDelay: "5m"},
-		"transaction-time":                                {TransactionTime: "soon"},
+		"transaction-timeout":                             {TransactionTimeout: "soon"},
 	} {
 		if err := l.complete(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", want, err)

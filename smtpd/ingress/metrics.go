@@ -24,7 +24,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 		w.Counter("smtp_rejects_total", "SMTP error replies, by stage and code.",
 			float64(n), "stage", r.Stage, "code", strconv.Itoa(r.Code))
 	}
-	for _, result := range []string{"ok", "denied", "away", "limited"} {
+	for _, result := range []string{"ok", "denied", "unavailable", "limited"} {
 		w.Counter("smtp_auth_total",
 			"Authentication attempts by result: ok, denied, away (password could not be checked), limited (too many earlier failures).",
 			float64(s.Auth[result]), "result", result)

@@ -23,9 +23,9 @@ type Milter struct {
 	ConnectTimeout string `toml:"connect-timeout"`
 	CommandTimeout string `toml:"command-timeout"`
 	ContentTimeout string `toml:"content-timeout"`
-	// WhenAway says what to do with mail if the filter is down or fails:
+	// DefaultAction says what to do with mail if the filter is down or fails:
 	// "tempfail" (the default), "accept" or "quarantine".
-	WhenAway       string `toml:"when-away"`
+	DefaultAction  string `toml:"default-action"`
 	MaxSize        string `toml:"size-max"` // larger messages skip this filter; unlimited by default
 	MaxConnections int    `toml:"connections-max"`
 
@@ -68,8 +68,8 @@ func (m *Milter) complete() error {
 		return errors.New("name: must be a single word")
 	}
 	m.cfg = milter.Config{Name: m.Name, Address: m.Address, MaxOpen: m.MaxConnections}
-	if err := m.cfg.WhenAway.UnmarshalText([]byte(cmp.Or(m.WhenAway, "tempfail"))); err != nil {
-		return fmt.Errorf("when-away: %w", err)
+	if err := m.cfg.DefaultAction.UnmarshalText([]byte(cmp.Or(m.DefaultAction, "tempfail"))); err != nil {
+		return fmt.Errorf("default-action: %w", err)
 	}
 
 	for _, timeout := range []struct {

@@ -18,13 +18,13 @@ func TestMilterConfig(t *testing.T) {
 		{"all by default", a + b + l, "a tempfail, b tempfail"},
 		{"some, in their order", a + b + l + `milters = ["b", "a"]`, "b tempfail, a tempfail"},
 		{"none of them", a + b + l + `milters = []`, ""},
-		{"policy", a + "when-away = \"quarantine\"\nsize-max = \"10MB\"\ncontent-timeout = \"1m\"\nconnections-max = 5\n", "a quarantine"},
+		{"policy", a + "default-action = \"quarantine\"\nsize-max = \"10MB\"\ncontent-timeout = \"1m\"\nconnections-max = 5\n", "a quarantine"},
 		{"no such milter", a + l + `milters = ["c"]`, `smtp.listener: "127.0.0.1:25": milters: no [[smtp.milter]] named "c"`},
 		{"no name", "[[smtp.milter]]\naddress = \"unix:/x\"", `smtp.milter: "": name: must be a single word`},
 		{"twice", a + a, `smtp.milter: "a": duplicate name`},
 		{"Sendmail's form", "[[smtp.milter]]\nname = \"a\"\naddress = \"inet:8891@localhost\"", `address: "inet:8891@localhost": must be inet:HOST:PORT or unix:/PATH`},
 		{"a relative path", "[[smtp.milter]]\nname = \"a\"\naddress = \"unix:x\"", `must be inet:HOST:PORT or unix:/PATH`},
-		{"refused for good", a + `when-away = "reject"`, `when-away: "reject": must be tempfail, accept or quarantine`},
+		{"refused for good", a + `default-action = "reject"`, `default-action: "reject": must be tempfail, accept or quarantine`},
 		{"no time", a + `command-timeout = "soon"`, `command-timeout: invalid duration "soon": expected a value such as 2d, 12h or 1m30s`},
 		{"too long", a + `content-timeout = "1h"`, `content-timeout: must be between 100ms and 10m`},
 		{"no size", a + `size-max = "big"`, `size-max: invalid size "big": expected a value such as 150MiB, 10MB or 4096`},
@@ -51,7 +51,7 @@ func filterNames(t *testing.T, cfg Config) string {
 	}
 	var list []string
 	for _, f := range cfg.listeners[0].selectFilters(all) {
-		list = append(list, f.Name()+" "+f.State().WhenAway.String())
+		list = append(list, f.Name()+" "+f.State().DefaultAction.String())
 	}
 	return strings.Join(list, ", ")
 }

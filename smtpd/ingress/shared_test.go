@@ -28,7 +28,7 @@ func TestSharedSettings(t *testing.T) {
 	relay := func(networks ...string) []Listener {
 		return []Listener{{Listen: "127.0.0.1:25", Role: "internal", RelayNetworks: networks}}
 	}
-	values, lists := shared(Config{Listeners: relay("192.0.2.1", "10.1.0.0/16"), Limits: Limits{ConnectionRate: "600/m", CommandTime: "300s"}}, "anna", "bob")
+	values, lists := shared(Config{Listeners: relay("192.0.2.1", "10.1.0.0/16"), Limits: Limits{ConnectionRate: "600/m", CommandTimeout: "300s"}}, "anna", "bob")
 	values2, lists2 := shared(Config{Listeners: relay("10.1.0.0/16", "192.0.2.1/32"), Limits: Limits{MaxSessions: 4096}}, "bob", "anna")
 	if !reflect.DeepEqual(values, values2) || !reflect.DeepEqual(lists, lists2) {
 		t.Errorf("equivalent settings differ:\n%v %v\n%v %v", values, lists, values2, lists2)

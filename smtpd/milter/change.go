@@ -31,7 +31,7 @@ const (
 
 // errNotApplied means that a filter couldn't be applied to one particular
 // message, for example because its changes are invalid. We always defer such a
-// message, even if Config.WhenAway says to accept mail when the filter fails,
+// message, even if Config.DefaultAction says to accept mail when the filter fails,
 // because a sender might be able to trigger the error in order to bypass the
 // filter. The filter isn't marked unavailable.
 var errNotApplied = errors.New("cannot apply the filter to this message")

@@ -13,7 +13,7 @@
 //
 // At the end of a message, a filter sends any changes it wants, followed by its
 // verdict. Internally, a rejection is an error of type *mail.Reply. If a filter
-// is down or fails, Config.WhenAway determines what happens to the message. If
+// is down or fails, Config.DefaultAction determines what happens to the message. If
 // it's merely busy, or its changes can't be applied, the message is always
 // deferred, so that a sender can't bypass the filter.
 //

@@ -45,7 +45,7 @@ func (p *Policy) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Config configures a Filter. Zero values select the defaults. WhenAway says
+// Config configures a Filter. Zero values select the defaults. DefaultAction says
 // what to do with a message while the filter is unavailable.
 type Config struct {
 	Name           string
@@ -53,7 +53,7 @@ type Config struct {
 	ConnectTimeout time.Duration // timeout for connecting and negotiating; default 30s
 	CommandTimeout time.Duration // response timeout for envelope commands; default 30s
 	ContentTimeout time.Duration // response timeout for header, body and end-of-message commands; default 5m
-	WhenAway       Policy
+	DefaultAction  Policy
 	MaxSize        int64 // in bytes; larger messages skip this filter; 0 means no limit
 	MaxOpen        int   // limit on concurrent connections; default 200
 
@@ -116,7 +116,7 @@ func New(cfg Config) (*Filter, error) {
 		network: network,
 		address: address,
 		slots:   newSlots(cfg.MaxOpen),
-		state:   State{Name: cfg.Name, Address: cfg.Address, WhenAway: cfg.WhenAway, Verdicts: map[string]int64{}},
+		state:   State{Name: cfg.Name, Address: cfg.Address, DefaultAction: cfg.DefaultAction, Verdicts: map[string]int64{}},
 	}, nil
 }
 
@@ -239,7 +239,7 @@ func (f *Filter) recordFailure(err error) {
 	}
 	f.mu.Unlock()
 	if first {
-		f.log.Warn("milter failed", "address", f.cfg.Address, "when_away", f.cfg.WhenAway.String(), "error", err)
+		f.log.Warn("milter failed", "address", f.cfg.Address, "default_action", f.cfg.DefaultAction.String(), "error", err)
 	}
 }
 
@@ -289,7 +289,7 @@ func (f *Filter) countMessage(waitTime time.Duration) {
 // metrics.
 type State struct {
 	Name, Address string
-	WhenAway      Policy
+	DefaultAction Policy
 	Unavailable   bool
 	Reachable     bool             // the latest probe or command succeeded, though messages may be failing
 	Since         time.Time        // start of the outage, if Unavailable

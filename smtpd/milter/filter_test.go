@@ -165,7 +165,7 @@ func TestPolicyAppliesWhenFilterIsUnavailable(t *testing.T) {
 	} {
 		fake := newFakeFilter(respondContinue)
 		fake.refuse.Store(true)
-		r, err := sendMessage(beginSession(t.Context(), fake.filter(t, Config{WhenAway: policy})), sampleMessage)
+		r, err := sendMessage(beginSession(t.Context(), fake.filter(t, Config{DefaultAction: policy})), sampleMessage)
 		if replyCode(err) != want.code {
 			t.Errorf("%s: got %v, want %d", policy, err, want.code)
 		}
@@ -281,7 +281,7 @@ func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			fake := newChangingFilter(packets...)
-			f := fake.filter(t, Config{WhenAway: Accept})
+			f := fake.filter(t, Config{DefaultAction: Accept})
 			s := beginSession(t.Context(), f)
 			defer s.Close()
 			if _, err := sendMessage(s, sampleMessage); replyCode(err) != 451 {
@@ -300,7 +300,7 @@ func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
 }
 
 func TestMessageIsNotAcceptedIfSpoolFails(t *testing.T) {
-	f := newFakeFilter(respondContinue).filter(t, Config{WhenAway: Accept})
+	f := newFakeFilter(respondContinue).filter(t, Config{DefaultAction: Accept})
 	s := NewSession(t.Context(), []*Filter{f}, Client{SpoolDir: filepath.Join(t.TempDir(), "missing")})
 	defer s.Close()
 	if _, err := sendMessage(s, sampleMessage+strings.Repeat("x", maxTail)); !errors.Is(err, os.ErrNotExist) {
@@ -379,7 +379,7 @@ func TestLongFields(t *testing.T) {
 
 // A filter closes an idle connection when it restarts, and libmilter does so
 // after 7,210 seconds. The session's next message must not make the healthy
-// filter look unavailable, or bypass it under when-away=accept.
+// filter look unavailable, or bypass it under default-action=accept.
 func TestIdleClientDoesNotMakeFilterUnavailable(t *testing.T) {
 	for _, policy := range []Policy{Tempfail, Accept} {
 		t.Run(policy.String(), func(t *testing.T) {
@@ -390,7 +390,7 @@ func TestIdleClientDoesNotMakeFilterUnavailable(t *testing.T) {
 					}
 					return []byte{rspContinue}
 				})
-				f := fake.filter(t, Config{WhenAway: policy})
+				f := fake.filter(t, Config{DefaultAction: policy})
 				f.cfg.Dial = func(context.Context, string, string) (net.Conn, error) {
 					client, server := net.Pipe()
 					server.SetDeadline(time.Now().Add(7210 * time.Second)) // the filter's idle timeout
@@ -438,7 +438,7 @@ func TestFilterThatFailsEveryMessageStaysUnavailable(t *testing.T) {
 				return nil
 			}
 			return []byte{rspContinue}
-		}).filter(t, Config{WhenAway: Accept})
+		}).filter(t, Config{DefaultAction: Accept})
 		go f.RunProbes(t.Context())
 
 		for range 10 {

@@ -15,7 +15,7 @@ import (
 // Session runs one SMTP client's messages through all of a listener's filters. The
 // server calls Mail, Rcpt, Data, Write and End as a transaction proceeds. The
 // filters are consulted in order, stopping at the first rejection. If a filter
-// fails, its Config.WhenAway setting determines whether the message continues.
+// fails, its Config.DefaultAction setting determines whether the message continues.
 //
 // Those methods return a nil error if the message can continue, or a
 // *mail.Reply to send to the client. Any other error means that the server is
@@ -178,7 +178,7 @@ func (s *Session) forEachPeer(fn func(*peer) error) error {
 // handleError converts an error from p into a reply for the client, or nil if
 // the message can continue. Rejections are passed through.
 //
-// If the filter has failed, we disconnect from it and Config.WhenAway applies.
+// If the filter has failed, we disconnect from it and Config.DefaultAction applies.
 func (s *Session) handleError(p *peer, err error) error {
 	if rejection, ok := errors.AsType[*mail.Reply](err); ok {
 		// The filter may have rejected the client just for having no hostname.
@@ -206,7 +206,7 @@ func (s *Session) handleError(p *peer, err error) error {
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
-	// Don't apply Config.WhenAway if the filter is merely busy, or a client
+	// Don't apply Config.DefaultAction if the filter is merely busy, or a client
 	// could bypass it by exhausting its connections.
 	if errors.Is(err, errBusy) && p.filter.downtime() == 0 {
 		p.filter.countVerdict("busy")
@@ -215,7 +215,7 @@ func (s *Session) handleError(p *peer, err error) error {
 	}
 
 	p.fail(err)
-	switch p.filter.cfg.WhenAway {
+	switch p.filter.cfg.DefaultAction {
 	case Accept:
 		p.filter.log.Info("milter skipped because it failed",
 			"session", s.client.Session, "message", s.id, "error", err)

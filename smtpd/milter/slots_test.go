@@ -17,7 +17,7 @@ import (
 func TestIdleSessionsLoseTheirSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fake := newFakeFilter(respondContinue)
-		f := fake.filter(t, Config{MaxOpen: 2, ConnectTimeout: 5 * time.Second, WhenAway: Accept})
+		f := fake.filter(t, Config{MaxOpen: 2, ConnectTimeout: 5 * time.Second, DefaultAction: Accept})
 		one, two, three := beginSession(t.Context(), f), beginSession(t.Context(), f), beginSession(t.Context(), f)
 
 		for _, s := range []*Session{one, two, one, three, one} { // three takes two's slot
@@ -108,7 +108,7 @@ func TestRandomSlowClients(t *testing.T) {
 					checked.Add(1)
 				}
 			}
-			f := fake.filter(t, Config{MaxOpen: 4, WhenAway: Accept})
+			f := fake.filter(t, Config{MaxOpen: 4, DefaultAction: Accept})
 
 			var wg sync.WaitGroup
 			for n := range uint64(slowClients) {
@@ -173,7 +173,7 @@ func TestRejectionAfterReconnectDefersMessage(t *testing.T) {
 				return []byte{rspReject}
 			}
 			return []byte{rspContinue}
-		}).filter(t, Config{MaxOpen: 1, WhenAway: Accept})
+		}).filter(t, Config{MaxOpen: 1, DefaultAction: Accept})
 		s, other := beginSession(t.Context(), f), beginSession(t.Context(), f)
 		if err := errors.Join(s.Mail(Sender{}), s.Rcpt("a@b.example", nil), other.Mail(Sender{})); err != nil {
 			t.Fatal(err)
@@ -193,7 +193,7 @@ func TestBusyFilterIsNotBypassed(t *testing.T) {
 				time.Sleep(time.Minute)
 			}
 			return []byte{rspContinue}
-		}).filter(t, Config{MaxOpen: 1, WhenAway: Accept})
+		}).filter(t, Config{MaxOpen: 1, DefaultAction: Accept})
 		codes := make(chan int)
 		for range 2 {
 			go func() {

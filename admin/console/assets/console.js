@@ -170,7 +170,7 @@ document.addEventListener("input", e => {
   const form = e.target.closest("form[data-preview]");
   if (!form) return;
   preview.abort();
-  if (!["reason", "consent"].includes(e.target.name)) form.querySelector("[data-go]").disabled = true;
+  if (!["reason", "confirm"].includes(e.target.name)) form.querySelector("[data-go]").disabled = true;
   clearTimeout(previewTimer);
   previewTimer = setTimeout(updatePreview, 150, form);
 });

@@ -42,7 +42,7 @@ type Options struct {
 	Params       map[string]string // cluster parameters; only applied when the cluster is created
 	StartTimeout time.Duration     // how long Start waits for readiness; 0 means one minute
 	Pprof        bool              // enables profiling
-	FrontEnd     bool              // adds a frontend on the SMTP port following the members' ports
+	Frontend     bool              // adds a frontend on the SMTP port following the members' ports
 	StandbyCopy  bool              // gives DB1 a copy b to fail over to; no mail is replicated to it from copy a
 
 	// Host, if non-nil, returns the IP address of member i, counting from 0.
@@ -58,12 +58,12 @@ type Options struct {
 }
 
 // Boundary is a local cluster and its processes. It is not safe for concurrent
-// use. Members and FrontEnd shadow the options with the same names, so use
+// use. Members and Frontend shadow the options with the same names, so use
 // b.Options.Members for the requested count.
 type Boundary struct {
 	Options
 	Members  []*Member
-	FrontEnd *FrontEnd // nil unless Options.FrontEnd is set
+	Frontend *Frontend // nil unless Options.Frontend is set
 }
 
 // Member is one cluster member and the child process that runs it.
@@ -124,8 +124,8 @@ func (b *Boundary) start(ctx context.Context) error {
 	if err == nil {
 		err = b.Ready(ctx)
 	}
-	if err == nil && b.Options.FrontEnd {
-		err = b.startFrontEnd(ctx)
+	if err == nil && b.Options.Frontend {
+		err = b.startFrontend(ctx)
 	}
 	return err
 }
@@ -381,8 +381,8 @@ func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) err
 
 // Stop stops the frontend and all members, and waits for them to exit.
 func (b *Boundary) Stop() {
-	if b.FrontEnd != nil {
-		b.FrontEnd.Stop()
+	if b.Frontend != nil {
+		b.Frontend.Stop()
 	}
 	for _, m := range b.Members {
 		m.Stop()

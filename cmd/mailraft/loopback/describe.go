@@ -12,7 +12,7 @@ type Description struct {
 	Domain    string              `json:"domain"`
 	Databases json.RawMessage     `json:"databases"`
 
-	FrontEnd *ServerDescription `json:"front_end,omitempty"`
+	Frontend *ServerDescription `json:"frontend,omitempty"`
 }
 
 // ServerDescription describes the process of a member or of the frontend.
@@ -39,8 +39,8 @@ func (b *Boundary) Describe(ctx context.Context) (Description, error) {
 	for _, m := range b.Members {
 		d.Members = append(d.Members, ServerDescription{Placement: m.Placement, PID: m.PID(), Locations: m.Locations})
 	}
-	if f := b.FrontEnd; f != nil {
-		d.FrontEnd = &ServerDescription{PID: f.PID(), Locations: f.Locations}
+	if f := b.Frontend; f != nil {
+		d.Frontend = &ServerDescription{PID: f.PID(), Locations: f.Locations}
 	}
 	var list struct {
 		Items json.RawMessage `json:"items"`

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 )
 
-// FrontEnd is a frontend process, which proxies SMTP connections to the members.
-type FrontEnd struct {
+// Frontend is a frontend process, which proxies SMTP connections to the members.
+type Frontend struct {
 	Locations
 
 	process
@@ -37,9 +37,9 @@ members = [
 %s]
 `
 
-// startFrontEnd configures and starts the frontend, and waits until it's ready.
-func (b *Boundary) startFrontEnd(ctx context.Context) error {
-	f := &FrontEnd{}
+// startFrontend configures and starts the frontend, and waits until it's ready.
+func (b *Boundary) startFrontend(ctx context.Context) error {
+	f := &Frontend{}
 	f.Dir = filepath.Join(b.Dir, "frontend")
 	f.Config = filepath.Join(f.Dir, "frontend.toml")
 	// Use the SMTP port that follows the members' ports. If none was requested,
@@ -60,7 +60,7 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 		return err
 	}
 
-	b.FrontEnd = f
+	b.Frontend = f
 	if err := f.start("frontend", filepath.Join(f.Dir, "frontend.log"), b.Exe, "frontend", "--config", f.Config); err != nil {
 		return err
 	}

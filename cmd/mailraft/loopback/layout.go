@@ -85,9 +85,9 @@ func (b *Boundary) CreateMember(place Placement) error {
 
 	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.clusterAddr, m.HTTP, b.Pprof)
 	// The frontend connects to a second listener on 127.0.0.1. Its port can
-	// differ from the last run's, because startFrontEnd rewrites the frontend's
+	// differ from the last run's, because startFrontend rewrites the frontend's
 	// configuration too.
-	if b.Options.FrontEnd && !place.Witness {
+	if b.Options.Frontend && !place.Witness {
 		if err := fillAddresses("" /* host */, &m.ProxiedSMTP); err != nil {
 			return err
 		}
@@ -146,7 +146,7 @@ func (b *Boundary) checkPorts() error {
 	}
 
 	ports := b.Options.Members
-	if b.Options.FrontEnd {
+	if b.Options.Frontend {
 		ports++
 	}
 

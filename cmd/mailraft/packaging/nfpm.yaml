@@ -33,8 +33,8 @@ contents:
   - src: ${STAGE}/mailraft-haproxy.service
     dst: /usr/lib/systemd/system/mailraft-haproxy.service
     expand: true
-  - src: ${STAGE}/mailraft-fence.service
-    dst: /usr/lib/systemd/system/mailraft-fence.service
+  - src: ${STAGE}/mailraft-reconcile-queue.service
+    dst: /usr/lib/systemd/system/mailraft-reconcile-queue.service
     expand: true
   - src: ${STAGE}/mailraft-handover.service
     dst: /usr/lib/systemd/system/mailraft-handover.service

@@ -10,4 +10,4 @@ if [ -e /etc/mailraft/haproxy.cfg ] || { [ -e /etc/mailraft/host.json ] && [ -d 
 	echo 'mailraft: this host still routes mail through mailraft; run "mailraft host disconnect" first' >&2
 	exit 1
 fi
-[ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-fence mailraft mailraft-frontend mailraft-console mailraft-firewall
+[ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-reconcile-queue mailraft mailraft-frontend mailraft-console mailraft-firewall

@@ -28,9 +28,9 @@ const (
 	Redirect Op = "redirect"
 	// Purge removes a delivered message from the Safety Net early.
 	Purge Op = "purge"
-	// Forget flushes the cached result of verifying a recipient.
-	Forget Op = "forget"
-	Cancel Op = "cancel"
+	// FlushCache drops the cached result of verifying a recipient.
+	FlushCache Op = "flush-cache"
+	Cancel     Op = "cancel"
 	// GiveUp declares a message lost because only a member that's being removed
 	// had its content.
 	GiveUp Op = "give-up"

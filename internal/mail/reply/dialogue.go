@@ -72,13 +72,13 @@ var (
 	// accepted message.
 	TooManyErrors = define(Any, 421, "4.7.0", "Too many errors, closing connection").enforcingSetting("errors-max")
 
-	// CommandTimeout is sent when no command arrives within `command-time`.
-	CommandTimeout = define(Any, 421, "4.4.2", "Timeout waiting for a command, closing connection").enforcingSetting("command-time").
+	// CommandTimeout is sent when no command arrives within `command-timeout`.
+	CommandTimeout = define(Any, 421, "4.4.2", "Timeout waiting for a command, closing connection").enforcingSetting("command-timeout").
 			replacingGoSMTP("Idle timeout, bye bye")
 
 	// TransactionTimeout is sent when the client takes too long to send a message
 	// after MAIL.
-	TransactionTimeout = define(Any, 421, "4.4.2", "Transaction took too long, closing connection").enforcingSetting("transaction-time")
+	TransactionTimeout = define(Any, 421, "4.4.2", "Transaction took too long, closing connection").enforcingSetting("transaction-timeout")
 
 	// InternalError is sent when an internal error occurs. See the log for details.
 	InternalError = define(Any, 421, "4.3.0", "Internal error on this server, closing connection").replacingGoSMTP("Internal server error")

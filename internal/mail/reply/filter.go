@@ -2,7 +2,7 @@ package reply
 
 import "mailraft/internal/mail"
 
-// Replies caused by mail filters (milters). A filter's `when-away` setting
+// Replies caused by mail filters (milters). A filter's `default-action` setting
 // determines what happens to mail if the filter fails.
 var (
 	// Discarded is sent when a filter discards the message or removes all its
@@ -25,22 +25,22 @@ var (
 	// FilterShutdown is sent when a filter asks to close the session.
 	FilterShutdown = define(Message, 421, "4.7.0", "Session closed by a mail filter")
 
-	// FilterUnavailable is sent when a filter fails or times out and its `when-away`
+	// FilterUnavailable is sent when a filter fails or times out and its `default-action`
 	// setting is `tempfail`. Also applies to MAIL, RCPT and DATA.
 	FilterUnavailable = define(Message, 451, "4.7.1", "Mail filter not responding, try again later")
 
-	// FilterUnavailableAgain is sent when a filter with `when-away` set to `tempfail`
+	// FilterUnavailableAgain is sent when a filter with `default-action` set to `tempfail`
 	// fails for the second time in a session, or has been failing for more than ten
 	// seconds.
 	FilterUnavailableAgain = define(Message, 421, "4.7.1", "Mail filter unavailable, try another server")
 
 	// FilterBusy is sent when all `connections-max` connections to a filter are
-	// in use for longer than `connect-timeout`, regardless of `when-away`.
+	// in use for longer than `connect-timeout`, regardless of `default-action`.
 	FilterBusy = define(Message, 421, "4.7.1", "Mail filters are busy, try another server").
 			enforcingSetting("connections-max")
 
 	// FilterChangesInvalid is sent when a filter's changes are invalid or too large,
-	// regardless of `when-away`. See the log for details.
+	// regardless of `default-action`. See the log for details.
 	FilterChangesInvalid = define(Message, 451, "4.3.0", "Cannot apply changes from mail filter %s")
 
 	// FilterHeader is sent when the message header exceeds 256 KiB on a listener with

@@ -45,11 +45,11 @@ var (
 	TooManyOwnHops = define(Message, 554, "5.4.6", "Message has passed through this system too many times, mail loop detected").
 			enforcingSetting("own-hops-max")
 
-	// MessageTimeout is sent when no data arrives within `block-time`, the average
+	// MessageTimeout is sent when no data arrives within `data-timeout`, the average
 	// transfer rate falls below `rate-min` bytes per second, or the transaction
-	// exceeds `transaction-time`.
+	// exceeds `transaction-timeout`.
 	MessageTimeout = define(Message, 421, "4.4.2", "Timeout while receiving the message, closing connection").
-			enforcingSetting("transaction-time")
+			enforcingSetting("transaction-timeout")
 
 	// ConnectionLost is sent when the client disconnects. This reply only appears in
 	// the log.

@@ -63,15 +63,14 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if r.IsPeerActive {
 		report.Copy, report.From = report.From, report.Copy
 	}
-	// Prepares asks the cluster to wait for this service during a switchover.
 	// We report that a phase of one is complete by repeating the deadline that
 	// the cluster set for it.
 	report.RunState = api.RunState{
-		Damage:     map[replication.Damage]api.Damage{replication.RolledBack: api.RolledBack, replication.Emptied: api.Emptied}[r.Damage],
-		Seeded:     r.IsSeeded,
-		Prepares:   !b.IsSingleRound,
-		Switchover: r.FinalPhaseDeadline,
-		CatchUp:    r.CatchUpDeadline,
+		Damage:             apiDamage[r.Damage],
+		Seeded:             r.IsSeeded,
+		SupportsSwitchover: !b.IsSingleRound,
+		Switchover:         r.FinalPhaseDeadline,
+		CatchUp:            r.CatchUpDeadline,
 
 		StaleSubscriptions: r.StaleSubscriptions,
 		WipedMailboxes:     r.WipedMailboxes,
@@ -82,7 +81,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if len(r.Compared) > 0 {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
-	if report.Prepares { // only report the sync backlog if this service will keep running to work through it
+	if report.SupportsSwitchover { // only report the sync backlog if this service will keep running to work through it
 		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
@@ -187,4 +186,9 @@ func (b *RemoteBoundary) call(ctx context.Context, route string, body, resp any)
 		b.client = nil
 	}
 	return err
+}
+
+var apiDamage = map[replication.Damage]api.Damage{
+	replication.RolledBack: api.RolledBack,
+	replication.Emptied:    api.Emptied,
 }
