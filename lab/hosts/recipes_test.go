@@ -62,6 +62,7 @@ func followRecipes(t *testing.T, release string) {
 	r.step("the network shows no secret", r.sniffNetwork)
 	r.step("the address moves under an idle client", r.moveAddressUnderIdleClient)
 	r.step("the address follows switchovers", r.followSwitchovers)
+	r.step("a stranger claims the address", r.claimAddressAsStranger)
 	r.step("a clone boots", r.bootClone)
 	r.step("the active server reboots with a late address", r.rebootWithLateAddress)
 	r.step("programs stop", r.stopServices)
@@ -315,6 +316,32 @@ func (r *recipes) followSwitchovers() {
 		r.awaitReadingAndSending()
 		r.typeCommand(host, "ip route get 192.0.2.1 | grep -w 'src "+addressOf(host)+"'")
 	}
+}
+
+// claimAddressAsStranger sends both servers VRRP advertisements with a higher
+// priority than their own, which they must ignore.
+func (r *recipes) claimAddressAsStranger() {
+	// Version 2, router ID 25, priority 254, one address, no authentication, a
+	// one-second interval and the checksum (RFC 3768, section 5.1).
+	advertisement := []byte{0x21, 25, 254, 1, 0, 1, 0x1e, 0xd9, 192, 0, 2, 10, 0, 0, 0, 0, 0, 0, 0, 0}
+
+	for range 5 {
+		for _, host := range r.mailboxHosts() {
+			conn, err := net.Dial("ip4:112", addressOf(host))
+			if err != nil {
+				r.t.Fatal(err)
+			}
+			_, err = conn.Write(advertisement)
+			if err := errors.Join(err, conn.Close()); err != nil {
+				r.t.Fatal(err)
+			}
+		}
+
+		if err := r.checkHolder("host1"); err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	r.awaitCommand("host1", "journalctl -u keepalived | grep 'not a unicast peer'")
 }
 
 // moveAddressUnderIdleClient moves the address from the passive server to the

@@ -35,6 +35,6 @@
         [ $streak -lt 6 ] || exit 0
         sleep 2
       done
-      echo "the floating IP isn't on just the active server; allow VRRP (IP protocol 112), and check journalctl -u keepalived" >&2
+      echo "the floating IP isn't on just the active server; allow unrouted VRRP (IP protocol 112), and check journalctl -u keepalived" >&2
       exit 1
   changed_when: false
