@@ -211,7 +211,9 @@ class Survey:
     def describe_mail_system(self, host):
         dovecot, postfix = self.run("doveconf -n"), self.run("postconf -nx") + self.run("postconf -Mx")
         web = read_settings(find(*APACHE_SETTINGS, *NGINX_SETTINGS))
-        files, directories = list_named_paths("\n".join([dovecot, postfix, web, read_settings(find(*RSPAMD_SETTINGS))]))
+        # Without -P, Dovecot 2.3 hides the path of its TLS key.
+        files, directories = list_named_paths("\n".join([self.run("doveconf -nP"), postfix, web, read_settings(find(*RSPAMD_SETTINGS))]))
+        parents = {str(parent) for path in files + self.module.params["paths"] for parent in list(pathlib.Path(path).parents)[:-2]}
         fields = dict(re.findall(r"(?m)^(\w+)\t *(.*)", self.run("doveadm user", self.module.params["user"])))
         floating_ip = "".join(re.findall(r"virtual_ipaddress {\s*([\d.]+)", read("/etc/keepalived/keepalived.conf"))[:1])
         addresses = {i["address"].split("/")[0] for i in host["interfaces"] if i["name"] not in ("lo", "wg0")} - {floating_ip}
@@ -233,7 +235,7 @@ class Survey:
             "storage": describe_storage(fields, dovecot),
             "system_users": sorted(set(self.run("doveadm user *").split()) & {account.pw_name for account in pwd.getpwall()}),
             # The parent directories' permissions may be all that protects a key.
-            "named_paths": sorted({*files, *(str(parent) for path in files for parent in list(pathlib.Path(path).parents)[:-2])}),
+            "named_paths": sorted({*files, *parents}),
             "other_paths": sorted({*web_content, *self.list_unpackaged(directories)}),
             "missing_paths": [path for path in self.module.params["paths"] if not os.path.exists(path)],
             "sqlite_files": [path for path in files if is_sqlite(path)],
