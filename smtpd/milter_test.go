@@ -297,3 +297,16 @@ func TestRandomRecipientChanges(t *testing.T) {
 		}
 	}
 }
+
+// Each field takes much more memory than the four bytes that it's sent in.
+func TestHeaderLimitCountsFields(t *testing.T) {
+	_, addrs := serve(t, testConfig(&queue{}), Listener{Milters: []*milter.Filter{newFakeMilter(t, 0).filter()}})
+	for header, want := range map[string]string{
+		strings.Repeat("a:\r\n", 5000):                         reply.FilterHeader.Reply().String(),
+		strings.Repeat("To: anna.smith@example.org\r\n", 2000): "250",
+	} {
+		p := dial(t, addrs[0])
+		p.send(hello + envelope + bdat(len(header), "") + header)
+		p.want("250", "250", "250", want)
+	}
+}

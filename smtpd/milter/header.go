@@ -27,10 +27,13 @@ type field struct {
 
 // Header size limits, in bytes. libmilter disconnects if a packet exceeds 64
 // KiB, so like Postfix, we truncate fields longer than maxField. A message is
-// rejected if its header needs more than maxHeader in memory.
+// rejected if its header needs more than maxHeader in memory. That includes
+// fieldOverhead for each field, or a header of tiny fields could use twenty
+// times as much.
 const (
-	maxField  = 60 << 10
-	maxHeader = 256 << 10
+	maxField      = 60 << 10
+	maxHeader     = 256 << 10
+	fieldOverhead = 64
 )
 
 // newField creates a field from text, which must contain at least the name and colon.

@@ -25,7 +25,7 @@ type message struct {
 
 	scanner    mail.FieldScanner
 	size       int64 // bytes received
-	headerSize int   // bytes of the received header held in memory
+	headerSize int   // bytes of memory used by the received header
 
 	header   header
 	isSigned bool // a filter has added a DKIM or ARC signature
@@ -88,7 +88,9 @@ func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	case mail.PartBody:
 		return m.spool.extend(&m.body, part)
 	case mail.PartField:
-		m.header = append(m.header, field{name: newField(part).name})
+		name := newField(part).name
+		m.header = append(m.header, field{name: name})
+		m.headerSize += fieldOverhead + len(name)
 	}
 	// part starts or continues the last field. Keep one byte more than maxField
 	// in memory, so that field.truncated can tell the field is oversized, and

@@ -44,7 +44,8 @@ var (
 	FilterChangesInvalid = define(Message, 451, "4.3.0", "Cannot apply changes from mail filter %s")
 
 	// FilterHeader is sent when the message header exceeds 256 KiB on a listener with
-	// filters. Only the first 60 KiB of each field count toward the limit.
+	// filters. Only the first 60 KiB of each field count toward the limit, plus
+	// about 80 bytes per field.
 	FilterHeader = define(Message, 552, "5.3.4", "Header is too large for the mail filters")
 )
 
