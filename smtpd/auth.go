@@ -9,7 +9,6 @@ import (
 
 	"github.com/emersion/go-sasl"
 
-	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -66,7 +65,7 @@ func (s *Server) newSASLServer(c *wire.Conn, mechanism string) sasl.Server {
 	cl := clientOf(c)
 	cl.authMechanism = mechanism
 	login := func(name, password string) error {
-		err := s.authenticate(cl, name, password)
+		err := s.authenticate(cl, name, password, c.Sleep)
 		if err == nil {
 			c.Slot.SetKnown()
 		}
@@ -117,7 +116,9 @@ func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 //   - Wrong credentials count as a failure and get a delayed reply, which
 //     doesn't reveal whether the user exists. After maxSessionAuthFailures of
 //     these, the reply also closes the connection.
-func (s *Server) authenticate(cl *client, name, password string) error {
+//
+// sleep is the connection's [wire.Conn.Sleep].
+func (s *Server) authenticate(cl *client, name, password string, sleep func(time.Duration) error) error {
 	// A user who recently logged in from this address is counted separately, so
 	// that others' guesses can't lock them out. Login.Network and Login.Known
 	// likewise let Users keep those guesses from delaying other logins.
@@ -154,7 +155,9 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 	// The credentials are wrong. startAttempt has already counted the failure.
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.sessionID, "remote", cl.ipText, "user", mail.CleanText(name, maxNameLength))
-	await.Sleep(s.ctx, time.Duration(attempt.delayFactor)*s.cfg.AuthFailureDelay)
+	if evicted := sleep(time.Duration(attempt.delayFactor) * s.cfg.AuthFailureDelay); evicted != nil {
+		return evicted
+	}
 	cl.authFailures++
 	if cl.authFailures >= maxSessionAuthFailures {
 		return reply.AuthDeniedRepeatedly.Reply()

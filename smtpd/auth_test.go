@@ -12,7 +12,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -206,6 +205,11 @@ func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 	}
 }
 
+func sleepUninterrupted(d time.Duration) error {
+	time.Sleep(d)
+	return nil
+}
+
 // The reply to a wrong password is delayed. After too many failures, passwords
 // aren't checked at all.
 func TestPasswordGuessingIsSlow(t *testing.T) {
@@ -219,7 +223,7 @@ func TestPasswordGuessingIsSlow(t *testing.T) {
 		cl := &client{ip: ip, limitKey: clientNetwork(ip)}
 		begun := time.Now()
 		for i := range maxAddressFailures {
-			if err := s.authenticate(cl, "anna", "guess"); err == nil {
+			if err := s.authenticate(cl, "anna", "guess", sleepUninterrupted); err == nil {
 				t.Fatal(err)
 			}
 			if i == 9 {
@@ -229,15 +233,9 @@ func TestPasswordGuessingIsSlow(t *testing.T) {
 			}
 		}
 		n := q.logins
-		err := s.authenticate(cl, "anna", "secret")
+		err := s.authenticate(cl, "anna", "secret", sleepUninterrupted)
 		if err == nil || err.Error() != reply.AuthBlocked.Reply().Error() || q.logins != n || s.Counts().Auth[authLimited] != 1 {
 			t.Errorf("guess %d: %v", maxAddressFailures+1, err)
-		}
-		go func() { time.Sleep(time.Minute); s.cancel() }()
-		begun = time.Now()
-		await.Sleep(s.ctx, time.Hour)
-		if took := time.Since(begun); took != time.Minute {
-			t.Errorf("the delay lasted %s, want 1m, when the server was closed", took)
 		}
 	})
 }

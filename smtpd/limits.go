@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"time"
 
-	"mailraft/internal/await"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
@@ -296,11 +295,9 @@ func (s *Server) tarpitRecipient(c *wire.Conn, cl *client, accepted int, err err
 
 	if wait > 0 {
 		s.stats.countLimit(reply.UnknownRate.Limit)
-		// Allow the connection to be evicted while it waits. Otherwise an
-		// attacker could tie up every slot by trying unknown recipients.
-		c.Slot.SetServing(false)
-		await.Sleep(s.ctx, wait)
-		c.Slot.SetServing(true)
+		if evicted := c.Sleep(wait); evicted != nil {
+			return evicted
+		}
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -47,12 +48,16 @@ type Conn struct {
 	onClose func()
 	closed  bool
 
-	// mu guards draining, revoked and phase. phase says what we're currently
-	// waiting for, which determines whether draining or revoked interrupts the
-	// read.
+	// revoked is canceled by Revoke. The connection then closes the next time we
+	// wait for the client, or in Sleep.
+	revoked    context.Context
+	setRevoked context.CancelFunc
+
+	// mu guards draining and phase, and keeps Revoke from racing with a new
+	// deadline. phase says what we're currently waiting for, which determines
+	// whether draining or revoked interrupts the read.
 	mu       sync.Mutex
 	draining bool // the server is shutting down; close once no transaction is open
-	revoked  bool // evicted by Revoke; close the next time we wait for the client
 	phase    phase
 
 	input
@@ -102,6 +107,7 @@ func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 		local:       nc.LocalAddr(),
 		phase:       phaseConnecting,
 	}
+	c.revoked, c.setRevoked = context.WithCancel(context.Background())
 	c.expectProxyHeader = cfg.ProxyFrom(c.remote)
 	c.smallBuf = make([]byte, maxLine)
 	c.buf = c.smallBuf
@@ -214,12 +220,37 @@ func (c *Conn) startDraining() {
 }
 
 // Revoke evicts the connection after a full server has given its Slot to a new
-// client. It only takes effect while we're waiting for input, so a client that
-// has sent a complete message always gets the result first. It doesn't block,
-// and is safe to call from any goroutine.
+// client. It only takes effect while we're waiting for input or in Sleep, so a
+// client that has sent a complete message gets the result first, unless it has
+// stopped reading. It doesn't block, and is safe to call from any goroutine.
 func (c *Conn) Revoke() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.revoked = true
+	c.setRevoked()
 	c.interruptRead()
+	c.socket.SetWriteDeadline(time.Now().Add(closeTimeout))
 }
+
+// Sleep delays the reply to the current command by d, or until Config.Closing
+// is canceled. The connection counts as idle in the meantime, or an attacker
+// could tie up every slot by provoking delays.
+//
+// If the connection is evicted, Sleep returns a *mail.Reply at once. The caller
+// must send it in place of the command's result, which would otherwise be
+// revealed early.
+func (c *Conn) Sleep(d time.Duration) error {
+	c.Slot.SetServing(false)
+	select {
+	case <-time.After(d):
+	case <-c.revoked.Done():
+	case <-c.cfg.Closing.Done():
+	}
+	c.Slot.SetServing(true)
+
+	if c.isRevoked() {
+		return errRevoked
+	}
+	return nil
+}
+
+func (c *Conn) isRevoked() bool { return c.revoked.Err() != nil }

@@ -164,7 +164,7 @@ func (c *Conn) interruption() error {
 	switch {
 	case c.phase == phaseIdle && c.draining:
 		return errDrained
-	case c.phase != phaseServing && c.revoked:
+	case c.phase != phaseServing && c.isRevoked():
 		return errRevoked
 	}
 	return nil

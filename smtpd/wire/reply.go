@@ -44,7 +44,11 @@ func (c *Conn) Write(p []byte) (int, error) {
 	}
 	c.partial = bytes.Clone(c.partial[complete:]) // copy so that an idle connection doesn't retain a large buffer
 	if len(c.outbuf) > flushThreshold {
+		// A client that doesn't read its replies must not be safe from eviction.
+		c.Slot.SetServing(false)
+		defer c.Slot.SetServing(true)
 		if err := c.flush(writeTimeout); err != nil {
+			c.closeAfterReply = true // go-smtp ignores the error and keeps reading
 			return 0, err
 		}
 	}
@@ -242,7 +246,16 @@ func (c *Conn) flush(timeout time.Duration) error {
 	if len(c.outbuf) == 0 {
 		return nil
 	}
+
+	// An evicted connection no longer counts toward the server's limit, so it
+	// must not stay open for long.
+	c.mu.Lock()
+	if c.isRevoked() {
+		timeout = closeTimeout
+	}
 	c.socket.SetWriteDeadline(time.Now().Add(timeout))
+	c.mu.Unlock()
+
 	_, err := c.stream.Write(c.outbuf)
 	c.outbuf = c.outbuf[:0]
 	if cap(c.outbuf) > maxRetainedOutput {
