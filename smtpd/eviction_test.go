@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/base64"
 	"net"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -96,6 +97,24 @@ func TestCloseDoesNotWaitForTarpit(t *testing.T) {
 		s.Close()
 		if took := time.Since(begun); took >= maxTarpitDelay {
 			t.Errorf("Close took %s", took)
+		}
+	})
+}
+
+// Behind a load balancer, a connection gets a slot before we know its client.
+func TestRejectedClientBehindProxyHoldsNoSlot(t *testing.T) {
+	cfg := testConfig(&queue{})
+	cfg.Limits.SessionsPerClient = 2
+	listener := Listener{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired,
+		ProxyFrom: []netip.Prefix{netip.MustParsePrefix("10.0.0.5/32")}}
+	virtualServer(t, cfg, listener, func(t *testing.T, s *Server, l *pipes) {
+		for range 10 {
+			l.connect(t, net.IPv4(10, 0, 0, 5)).send("PROXY TCP4 192.0.2.1 192.0.2.2 1025 465\r\n")
+		}
+		synctest.Wait()
+
+		if open := s.Counts().Open; open != cfg.Limits.SessionsPerClient {
+			t.Errorf("the client holds %d slots, want %d", open, cfg.Limits.SessionsPerClient)
 		}
 	})
 }

@@ -42,7 +42,6 @@ type Conn struct {
 	expectProxyHeader bool // a PROXY header is required and hasn't been read yet
 	remote            net.Addr
 	local             net.Addr
-	connectRejection  *mail.Reply // Config.Identify's refusal of this client, sent instead of the greeting; or nil
 	// onClose is set by the Listener. It stops watching for shutdown and calls
 	// Config.Closed.
 	onClose func()
@@ -135,7 +134,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 // Before that, it completes any pending PROXY header or implicit TLS handshake,
 // and skips any unread part of a rejected BDAT chunk.
 func (c *Conn) prepareInput() error {
-	if c.readErr == net.ErrClosed { // set by Close or a failed PROXY header; go-smtp keeps reading anyway
+	if c.readErr == net.ErrClosed { // set by Close or handleProxyHeader; go-smtp keeps reading anyway
 		return c.readErr
 	}
 	if err := c.ensureSetup(); err != nil {

@@ -24,11 +24,11 @@ import (
 // called from Read and Write rather than Accept, so that a slow client can't
 // hold up others.
 func (c *Conn) ensureSetup() error {
+	// An earlier call may have closed the connection instead of greeting it.
+	if !c.greeted && c.readErr != nil {
+		return c.readErr
+	}
 	if c.expectProxyHeader {
-		// An earlier call failed to read the header and closed the connection.
-		if c.readErr != nil {
-			return c.readErr
-		}
 		if err := c.handleProxyHeader(); err != nil {
 			return err
 		}
@@ -37,10 +37,9 @@ func (c *Conn) ensureSetup() error {
 }
 
 // handleProxyHeader reads the PROXY header, updates the connection's addresses
-// and calls Config.Identify. If Identify rejects the client, the reply is saved
-// to be sent in place of the greeting. If the header is missing or invalid, or
-// a full server evicts the connection while we wait, it closes the connection
-// without a reply.
+// and calls Config.Identify. It closes the connection if Identify rejects the
+// client, the header is missing or invalid, or a full server evicts the
+// connection while we wait.
 func (c *Conn) handleProxyHeader() error {
 	// If we've already been evicted, the read fails at once and stopWaiting
 	// reports it, so we can ignore startWaiting's error.
@@ -65,8 +64,24 @@ func (c *Conn) handleProxyHeader() error {
 		c.remote = unknownAddr{}
 	}
 
-	c.connectRejection = c.cfg.Identify(c)
+	if r := c.cfg.Identify(c); r != nil {
+		c.reject(r)
+		c.readErr = net.ErrClosed
+		return c.readErr
+	}
 	return nil
+}
+
+// reject sends r in place of the greeting and closes the socket. It never waits
+// for the client, who could otherwise hold a slot in spite of its limits. The
+// reply fits in a new socket's empty send buffer. With implicit TLS we send
+// nothing, since that would require a handshake.
+func (c *Conn) reject(r *mail.Reply) {
+	if !c.implicitTLS {
+		c.socket.SetWriteDeadline(time.Now().Add(closeTimeout))
+		_, _ = c.socket.Write([]byte(r.String() + "\r\n")) // we're closing the connection anyway
+	}
+	c.socket.Close()
 }
 
 // unknownAddr stands in for a client address that the load balancer didn't

@@ -3,9 +3,6 @@ package wire
 import (
 	"context"
 	"net"
-	"time"
-
-	"mailraft/internal/mail"
 )
 
 // Listener is a [net.Listener] for go-smtp that wraps each connection in a
@@ -36,8 +33,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 
 		c := newConn(nc, l.cfg, l.implicitTLS)
 		if r := l.cfg.Admit(c); r != nil {
-			l.reject(nc, r)
-			nc.Close()
+			c.reject(r)
 			continue
 		}
 
@@ -51,22 +47,11 @@ func (l *Listener) Accept() (net.Conn, error) {
 
 		if !c.expectProxyHeader {
 			if r := c.cfg.Identify(c); r != nil {
-				l.reject(nc, r)
+				c.reject(r)
 				c.Close()
 				continue
 			}
 		}
 		return c, nil
-	}
-}
-
-// reject writes r to a connection that's about to be closed. It's safe to do
-// this in the accept loop, because the reply fits in a new socket's empty send
-// buffer and won't block. With implicit TLS we send nothing, since that would
-// require a handshake.
-func (l *Listener) reject(nc net.Conn, r *mail.Reply) {
-	if !l.implicitTLS {
-		nc.SetWriteDeadline(time.Now().Add(closeTimeout))
-		_, _ = nc.Write([]byte(r.String() + "\r\n")) // we're closing the connection anyway
 	}
 }

@@ -103,16 +103,11 @@ func parseReplyLine(line []byte) (code int, text string, final bool) {
 }
 
 // sendGreeting sends line, which is go-smtp's 220 greeting. It sends a
-// rejection instead if Config.Identify or Config.Greet refused the client, or
-// if the client didn't wait for the greeting.
+// rejection instead if Config.Greet refused the client, or if the client didn't
+// wait for the greeting.
 func (c *Conn) sendGreeting(line []byte) {
 	c.greeted = true
 	c.setCommand(verbConnect, "" /* text */)
-	if c.connectRejection != nil { // bypass recordRejection, since Config.Identify has already counted this
-		c.closeAfterReply = true
-		c.outbuf = append(c.outbuf, c.connectRejection.String()+"\r\n"...)
-		return
-	}
 	if r := c.cfg.Greet(c); r != nil {
 		c.hangUp(r)
 		return
