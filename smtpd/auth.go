@@ -50,6 +50,9 @@ func (p *AuthPolicy) UnmarshalText(b []byte) error {
 
 const (
 	authTimeout = 20 * time.Second
+	// authRetryInterval is how often a login that's waiting for others from its
+	// address or network checks whether it may start.
+	authRetryInterval = 100 * time.Millisecond
 	// maxSessionAuthFailures is the number of failed logins that closes a session.
 	maxSessionAuthFailures = 3
 )
@@ -119,40 +122,36 @@ func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 //
 // sleep is the connection's [wire.Conn.Sleep].
 func (s *Server) authenticate(cl *client, name, password string, sleep func(time.Duration) error) error {
+	ctx, cancel := context.WithTimeout(s.ctx, authTimeout)
+	defer cancel()
+	attempt, err := s.awaitAttempt(ctx, cl, name, sleep)
+	if err != nil {
+		return err
+	}
+
 	// A user who recently logged in from this address is counted separately, so
 	// that others' guesses can't lock them out. Login.Network and Login.Known
 	// likewise let Users keep those guesses from delaying other logins.
-	network := surroundingNetwork(cl.ip)
-	attempt, ok := s.authThrottle.startAttempt(cl.limitKey.String(), network.String(), name, time.Now())
-	if !ok {
-		s.stats.countAuth(authLimited)
-		return reply.AuthBlocked.Reply()
-	}
-
-	ctx, cancel := context.WithTimeout(s.ctx, authTimeout)
-	defer cancel()
-	user, err := s.cfg.Users.Authenticate(ctx, users.Login{
+	user, err := s.checkPassword(ctx, attempt, users.Login{
 		Name:     name,
 		Password: password,
 		Client:   cl.ip,
-		Network:  network,
+		Network:  surroundingNetwork(cl.ip),
 		Known:    attempt.hasRecentLogin,
 	})
 	switch {
 	case err == nil:
-		s.authThrottle.recordSuccess(attempt, time.Now())
 		s.stats.countAuth(authOK)
 		cl.user = &user
 		s.log.Info("authenticated", "session", cl.sessionID, "remote", cl.ipText, "user", user.Name)
 		return nil
 	case !errors.Is(err, users.ErrDenied):
-		s.authThrottle.withdrawAttempt(attempt)
 		s.stats.countAuth(authUnavailable)
 		s.log.Error("cannot verify password", "session", cl.sessionID, "error", err)
 		return reply.AuthUnavailable.Reply()
 	}
 
-	// The credentials are wrong. startAttempt has already counted the failure.
+	// The credentials are wrong.
 	s.stats.countAuth(authDenied)
 	s.log.Info("authentication failed", "session", cl.sessionID, "remote", cl.ipText, "user", mail.CleanText(name, maxNameLength))
 	if evicted := sleep(time.Duration(attempt.delayFactor) * s.cfg.AuthFailureDelay); evicted != nil {
@@ -163,6 +162,40 @@ func (s *Server) authenticate(cl *client, name, password string, sleep func(time
 		return reply.AuthDeniedRepeatedly.Reply()
 	}
 	return reply.AuthDenied.Reply()
+}
+
+// awaitAttempt starts a login attempt, or returns a *mail.Reply. If too many
+// are in progress, it waits for their results, since an application may open
+// dozens of connections at once with the right password.
+func (s *Server) awaitAttempt(ctx context.Context, cl *client, name string, sleep func(time.Duration) error) (attempt, error) {
+	for ctx.Err() == nil {
+		a, err := s.authThrottle.startAttempt(cl.limitKey.String(), surroundingNetwork(cl.ip).String(), name, time.Now())
+		switch err {
+		case nil:
+			return a, nil
+		case errAuthBlocked:
+			s.stats.countAuth(authLimited)
+			return attempt{}, reply.AuthBlocked.Reply()
+		}
+		if evicted := sleep(authRetryInterval); evicted != nil {
+			return attempt{}, evicted
+		}
+	}
+	s.stats.countAuth(authLimited)
+	return attempt{}, reply.AuthUnavailable.Reply()
+}
+
+// checkPassword verifies login, records the result and ends the attempt.
+func (s *Server) checkPassword(ctx context.Context, a attempt, login users.Login) (users.User, error) {
+	defer s.authThrottle.endAttempt(a)
+	user, err := s.cfg.Users.Authenticate(ctx, login)
+	switch {
+	case err == nil:
+		s.authThrottle.recordSuccess(a, time.Now())
+	case errors.Is(err, users.ErrDenied):
+		s.authThrottle.recordFailure(a, time.Now())
+	}
+	return user, err
 }
 
 // accountAllowsSender reports whether u may use address, as formatted by

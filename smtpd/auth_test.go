@@ -2,8 +2,11 @@ package smtpd
 
 import (
 	"bytes"
+	"context"
 	"encoding/base64"
 	"fmt"
+	"maps"
+	"net"
 	"net/netip"
 	"strings"
 	"testing"
@@ -117,19 +120,31 @@ func TestUserIsChargedUnlessItsHostIsExempt(t *testing.T) {
 	}
 }
 
+// guess makes an attempt with a wrong password, and reports whether it was allowed.
+func guess(g *authThrottle, address, network, name string, now time.Time) (attempt, bool) {
+	a, err := g.startAttempt(address, network, name, now)
+	if err != nil {
+		return a, false
+	}
+	g.recordFailure(a, now)
+	g.endAttempt(a)
+	return a, true
+}
+
 // An address is blocked after too many failures, but an attacker can't lock a
 // user out everywhere. Failures from an address where the user has previously
 // logged in are counted separately.
 func TestAuthThrottle(t *testing.T) {
 	var g authThrottle
 	now := time.Now()
-	known, ok := g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now)
+	known, err := g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now)
 	g.recordSuccess(known, now)
-	if !ok || known.delayFactor != 1 {
-		t.Fatalf("first attempt: %v %+v", ok, known)
+	g.endAttempt(known)
+	if err != nil || known.delayFactor != 1 {
+		t.Fatalf("first attempt: %v %+v", err, known)
 	}
 	for i := range maxAddressFailures {
-		x, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now)
+		x, ok := guess(&g, "192.0.2.1", "192.0.2.0/24", "anna", now)
 		if want := min(i+1, maxDelayFactor); !ok || x.delayFactor != want {
 			t.Fatalf("guess %d: %v %+v", i, ok, x)
 		}
@@ -140,24 +155,24 @@ func TestAuthThrottle(t *testing.T) {
 	}{
 		{"192.0.2.1", "anna", false}, {"192.0.2.1", "bob", false}, {"192.0.2.2", "anna", true}, {"192.0.2.2", "bob", true}, {"192.0.2.9", "anna", true},
 	} {
-		x, ok := g.startAttempt(c.addr, "192.0.2.0/24", c.name, now)
-		if ok != c.want {
-			t.Errorf("%s from %s: %v", c.name, c.addr, ok)
+		x, err := g.startAttempt(c.addr, "192.0.2.0/24", c.name, now)
+		if ok := err == nil; ok != c.want {
+			t.Errorf("%s from %s: %v", c.name, c.addr, err)
 		}
-		if ok {
-			g.withdrawAttempt(x)
+		if err == nil {
+			g.endAttempt(x)
 		}
 	}
 	for range maxAddressFailures { // the limit also applies to known addresses
-		g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now)
+		guess(&g, "192.0.2.9", "192.0.2.0/24", "anna", now)
 	}
-	if _, ok := g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now); ok {
+	if _, ok := guess(&g, "192.0.2.9", "192.0.2.0/24", "anna", now); ok {
 		t.Error("the number of attempts from a known address is not limited")
 	}
-	if _, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now.Add(failureWindow+time.Minute)); ok {
+	if _, ok := guess(&g, "192.0.2.1", "192.0.2.0/24", "anna", now.Add(failureWindow+time.Minute)); ok {
 		t.Error("the failures were forgotten after one window")
 	}
-	if _, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now.Add(2*failureWindow+time.Minute)); !ok {
+	if _, ok := guess(&g, "192.0.2.1", "192.0.2.0/24", "anna", now.Add(2*failureWindow+time.Minute)); !ok {
 		t.Error("the failures still count after two windows")
 	}
 }
@@ -168,19 +183,20 @@ func TestAuthThrottleLimitsWholeNetwork(t *testing.T) {
 	now := time.Now()
 	known, _ := g.startAttempt("2001:db8:1:ffff::/64", "2001:db8:1::/48", "anna", now)
 	g.recordSuccess(known, now)
+	g.endAttempt(known)
 	allowed := 0
 	for i := range 1000 {
-		if _, ok := g.startAttempt(fmt.Sprintf("2001:db8:1:%x::/64", i), "2001:db8:1::/48", "anna", now); ok {
+		if _, ok := guess(&g, fmt.Sprintf("2001:db8:1:%x::/64", i), "2001:db8:1::/48", "anna", now); ok {
 			allowed++
 		}
 	}
 	if allowed != maxNetworkFailures {
 		t.Errorf("%d guesses were allowed, want %d", allowed, maxNetworkFailures)
 	}
-	if _, ok := g.startAttempt("2001:db8:2::/64", "2001:db8:2::/48", "anna", now); !ok {
+	if _, ok := guess(&g, "2001:db8:2::/64", "2001:db8:2::/48", "anna", now); !ok {
 		t.Error("another network is blocked")
 	}
-	if _, ok := g.startAttempt("2001:db8:1:ffff::/64", "2001:db8:1::/48", "anna", now); !ok {
+	if _, ok := guess(&g, "2001:db8:1:ffff::/64", "2001:db8:1::/48", "anna", now); !ok {
 		t.Error("an address that the user had logged in from was blocked")
 	}
 }
@@ -193,12 +209,12 @@ func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 	var g authThrottle
 	now := time.Now()
 	for i := range 3 * maxWindowKeys {
-		x, _ := g.startAttempt(fmt.Sprint(i), fmt.Sprint(i), fmt.Sprint("u", i), now)
+		x, _ := guess(&g, fmt.Sprint(i), fmt.Sprint(i), fmt.Sprint("u", i), now)
 		if i%2 == 0 {
 			g.recordSuccess(x, now)
 		}
 	}
-	for _, n := range []int{len(g.failures.current), len(g.failures.previous), len(g.successes.current), len(g.successes.previous)} {
+	for _, n := range []int{len(g.failures.current), len(g.failures.previous), len(g.successes.current), len(g.successes.previous), len(g.pending)} {
 		if n > maxWindowKeys+2 {
 			t.Errorf("the throttle holds %d keys", n)
 		}
@@ -238,6 +254,46 @@ func TestPasswordGuessingIsSlow(t *testing.T) {
 			t.Errorf("guess %d: %v", maxAddressFailures+1, err)
 		}
 	})
+}
+
+// slowUsers takes a second to check a password.
+type slowUsers struct{ Users }
+
+func (u slowUsers) Authenticate(ctx context.Context, l users.Login) (users.User, error) {
+	time.Sleep(time.Second)
+	return u.Users.Authenticate(ctx, l)
+}
+
+// A burst of correct logins must succeed, but a burst of guesses must not exceed
+// the limit.
+func TestParallelLogins(t *testing.T) {
+	const extra = 5
+	for password, want := range map[string]map[string]int{
+		"secret": {reply.AuthOk.Reply().String(): maxAddressFailures + extra},
+		"guess":  {reply.AuthDenied.Reply().String(): maxAddressFailures, reply.AuthBlocked.Reply().String(): extra},
+	} {
+		cfg := testConfig(&queue{})
+		cfg.Users = slowUsers{cfg.Users}
+		listener := Listener{Role: Submission, TLS: TLSImplicit, Certificate: serverTLS, Auth: AuthRequired}
+		virtualServer(t, cfg, listener, func(t *testing.T, _ *Server, l *pipes) {
+			var clients []*peer
+			for range maxAddressFailures + extra {
+				p := l.connect(t, net.IPv4(192, 0, 2, 1)).secure()
+				p.want("220")
+				p.cmd("EHLO x", "250")
+				p.send("AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00anna\x00"+password)) + "\r\n")
+				clients = append(clients, p)
+			}
+
+			got := map[string]int{}
+			for _, p := range clients {
+				got[strings.TrimSpace(p.reply())]++
+			}
+			if !maps.Equal(got, want) {
+				t.Errorf("with password %q, got %v, want %v", password, got, want)
+			}
+		})
+	}
 }
 
 func TestMaySendAs(t *testing.T) {

@@ -1,6 +1,7 @@
 package smtpd
 
 import (
+	"errors"
 	"strings"
 	"sync"
 	"time"
@@ -40,24 +41,33 @@ const (
 // people's failures then won't block that user.
 type authThrottle struct {
 	mu        sync.Mutex
-	failures  windowCounter // failed logins by address, network, or address and username
-	successes windowCounter // successful logins by address and username
+	failures  windowCounter  // failed logins by address, network, or address and username
+	successes windowCounter  // successful logins by address and username
+	pending   map[string]int // attempts in progress, with the same keys as failures
 }
 
-// attempt is a login in progress. It counts as a failure until the result is
-// known, so that a client can't exceed the limit by guessing in parallel.
+// Errors returned by startAttempt.
+var (
+	errAuthBlocked = errors.New("too many failed logins")
+	errAuthBusy    = errors.New("too many logins in progress")
+)
+
+// attempt is a login in progress. It counts toward the limits until the result
+// is known, so that a client can't exceed them by guessing in parallel.
 type attempt struct {
-	keys           []string // where it was counted in authThrottle.failures: address and network, or just userKey
+	keys           []string // where it's counted: address and network, or just userKey
 	userKey        string   // key for this address and username
 	hasRecentLogin bool     // the user has recently logged in from this address
 	delayFactor    int      // delay on failure, as a multiple of Config.AuthFailureDelay
 }
 
-// startAttempt provisionally records a failed login, or returns false if the
-// client is blocked. address is the client's IPv4 address or IPv6 /64, and
-// network is the enclosing /24 or /48. Unless the credentials turn out to be
-// wrong, the caller must follow up with recordSuccess or withdrawAttempt.
-func (g *authThrottle) startAttempt(address, network, name string, now time.Time) (a attempt, ok bool) {
+// startAttempt starts a login. address is the client's IPv4 address or IPv6
+// /64, and network is the enclosing /24 or /48. The caller must record the
+// result, if there is one, and then call endAttempt.
+//
+// It returns errAuthBlocked if the client is blocked, or errAuthBusy if that
+// depends on the results of other attempts in progress.
+func (g *authThrottle) startAttempt(address, network, name string, now time.Time) (a attempt, err error) {
 	name = name[:min(len(name), maxNameLength)] // longer than any real username
 	name = strings.ToLower(name)                // Dovecot may treat usernames as case-insensitive
 	a.userKey = "pair " + address + " " + name
@@ -67,42 +77,62 @@ func (g *authThrottle) startAttempt(address, network, name string, now time.Time
 	g.failures.rotate(now, failureWindow)
 	g.successes.rotate(now, successWindow)
 
-	networkKey := "network " + network
-	a.keys = []string{"address " + address, networkKey}
+	a.keys = []string{"address " + address, "network " + network}
+	limits := []int{maxAddressFailures, maxNetworkFailures} // for each of a.keys
 	a.hasRecentLogin = g.successes.count(a.userKey) > 0
 	if a.hasRecentLogin {
 		a.keys = []string{a.userKey}
 	}
 
-	failed := g.failures.count(a.keys[0]) // the address's count, or userKey's after a recent login
-	isNetworkBlocked := !a.hasRecentLogin && g.failures.count(networkKey) >= maxNetworkFailures
-	if failed >= maxAddressFailures || isNetworkBlocked {
-		return a, false
+	for i, key := range a.keys {
+		switch failed := g.failures.count(key); {
+		case failed >= limits[i]:
+			return a, errAuthBlocked
+		case failed+g.pending[key] >= limits[i]:
+			err = errAuthBusy
+		}
+	}
+	if err != nil {
+		return a, err
 	}
 
-	for _, key := range a.keys {
-		g.failures.add(key, 1)
+	if g.pending == nil {
+		g.pending = map[string]int{}
 	}
-	a.delayFactor = min(failed+1, maxDelayFactor)
-	return a, true
+	for _, key := range a.keys {
+		g.pending[key]++
+	}
+	a.delayFactor = min(g.failures.count(a.keys[0])+g.pending[a.keys[0]], maxDelayFactor)
+	return a, nil
 }
 
-// recordSuccess withdraws the attempt's provisional failure, and records that
-// the user has logged in from this address.
+// recordSuccess records that the user has logged in from this address.
 func (g *authThrottle) recordSuccess(a attempt, now time.Time) {
-	g.withdrawAttempt(a)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.successes.rotate(now, successWindow)
-	g.successes.add(a.userKey, 1)
+	g.successes.current[a.userKey]++
 }
 
-// withdrawAttempt undoes the provisional failure recorded by startAttempt.
-func (g *authThrottle) withdrawAttempt(a attempt) {
+// recordFailure records that the credentials were wrong.
+func (g *authThrottle) recordFailure(a attempt, now time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.failures.rotate(now, failureWindow)
+	for _, key := range a.keys {
+		g.failures.current[key]++
+	}
+}
+
+// endAttempt stops counting a as in progress.
+func (g *authThrottle) endAttempt(a attempt) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, key := range a.keys {
-		g.failures.add(key, -1)
+		g.pending[key]--
+		if g.pending[key] == 0 {
+			delete(g.pending, key)
+		}
 	}
 }
 
@@ -125,13 +155,3 @@ func (t *windowCounter) rotate(now time.Time, window time.Duration) {
 }
 
 func (t *windowCounter) count(key string) int { return t.current[key] + t.previous[key] }
-
-// add adds n, which may be negative, to key's count in the current window. The
-// count never drops below zero. The previous window isn't affected, so an
-// increment can't be undone there after a rotation.
-func (t *windowCounter) add(key string, n int) {
-	t.current[key] += n
-	if t.current[key] <= 0 {
-		delete(t.current, key)
-	}
-}
