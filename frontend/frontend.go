@@ -116,16 +116,21 @@ func (f *Frontend) acceptClients(p *port) {
 // serveClient forwards a client to the best available member. It rejects the
 // client if a session limit has been reached or no member is available.
 func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
-	defer client.Close()
-	network := clientNetwork(client)
-	rejection := f.sessions.acquire(network, f.cfg.MaxSessions)
+	sess := newSession(client)
+	defer sess.close()
+	evicted, rejection := f.sessions.acquire(sess, f.cfg.MaxSessions)
+	if evicted != nil {
+		f.log.Info("sessions-max reached, closing a session of the busiest client", "remote", evicted.client.RemoteAddr())
+		evicted.close()
+	}
+
 	if rejection == nil {
-		defer f.sessions.release(network)
+		defer f.sessions.release(sess)
 		for _, m := range rankMembers(p.members, f.cfg.Site) {
 			// tryRelay blocks until the session ends. If it returns false, it
 			// hasn't touched the client's connection, so we can try the next
 			// member.
-			if m.tryRelay(client) {
+			if m.tryRelay(sess) {
 				return
 			}
 		}

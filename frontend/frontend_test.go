@@ -255,9 +255,40 @@ func TestOneClientCannotUseUpTheSessions(t *testing.T) {
 			}
 		}
 	}
-	if _, got := connect(t, f.ports[0], 99); got != reply.Busy.Reply().String() {
-		t.Errorf("client over sessions-max got %q, want the busy reply", got)
+}
+
+func TestFullFrontendEvictsFromTheBusiestClient(t *testing.T) {
+	f := startFrontend(t, startMember(t, "near"))
+	expect := func(host byte, want string) *net.TCPConn {
+		t.Helper()
+		conn, got := connect(t, f.ports[0], host)
+		if !strings.HasPrefix(got, want) {
+			t.Fatalf("client %d got %q, want %q", host, got, want)
+		}
+		return conn
 	}
+	for host := range byte(f.cfg.MaxSessions - 2) {
+		expect(10+host, "220")
+	}
+	idle, recent := expect(1, "220"), expect(1, "220")
+
+	// Evicting would only make this client the busiest one instead.
+	expect(10, reply.Busy.Reply().String())
+
+	expect(2, "220")
+	if _, err := idle.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("the idle session got %v, want a closed connection", err)
+	}
+
+	// A client's only session is never evicted.
+	expect(3, reply.Busy.Reply().String())
+
+	io.WriteString(recent, "QUIT\r\n")
+	recent.CloseWrite()
+	if got, err := io.ReadAll(recent); string(got) != "QUIT\r\n" {
+		t.Errorf("the more recent session echoed %q: %v", got, err)
+	}
+	await(t, "only the open sessions are counted", func() bool { return f.sessions.count() == f.cfg.MaxSessions-1 })
 }
 
 func TestSessionsOfAHangingMemberAreClosed(t *testing.T) {

@@ -137,10 +137,11 @@ func rankMembers(all []*member, site string) []*member {
 	return slices.Concat(local, remote, unready, rejecting)
 }
 
-// tryRelay proxies client to the member until the session is over. It returns
-// false if the member isn't ready or can't be reached. In that case nothing has
-// been read from or written to client, so the caller can try another member.
-func (m *member) tryRelay(client *net.TCPConn) bool {
+// tryRelay proxies sess to the member until it's over. It returns false if the
+// member isn't ready or can't be reached. In that case nothing has been read
+// from or written to the client, so the caller can try another member.
+func (m *member) tryRelay(sess *session) bool {
+	client := sess.client
 	if m.checkReady(connectTimeout) != nil {
 		return false
 	}
@@ -160,23 +161,27 @@ func (m *member) tryRelay(client *net.TCPConn) bool {
 	server := conn.(*net.TCPConn)
 	m.conns.Store(server, nil)
 	defer m.conns.Delete(server)
+	// After an eviction, don't wait for the member to notice that the client is gone.
+	stop := context.AfterFunc(sess.ctx, func() { server.Close() })
+	defer stop()
 
 	go func() {
-		copyBytes(server, client)
+		sess.copyBytes(server, client)
 		_ = server.CloseWrite() // half-close, since the client may still be waiting for replies
 		_ = server.SetReadDeadline(time.Now().Add(stallTimeout))
 	}()
-	copyBytes(client, server)
+	sess.copyBytes(client, server)
 	return true
 }
 
 // copyBytes copies from src to dst until EOF or an error. Unlike io.Copy, it
 // sets a deadline for each write, so it won't block forever on a peer that
 // stops reading.
-func copyBytes(dst, src *net.TCPConn) {
+func (sess *session) copyBytes(dst, src *net.TCPConn) {
 	buffer := make([]byte, 16<<10)
 	for {
 		n, readErr := src.Read(buffer)
+		sess.recordActivity()
 		_ = dst.SetWriteDeadline(time.Now().Add(stallTimeout))
 		if _, err := dst.Write(buffer[:n]); err != nil || readErr != nil {
 			return

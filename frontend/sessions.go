@@ -1,9 +1,11 @@
 package frontend
 
 import (
+	"context"
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"mailraft/internal/mail"
@@ -11,15 +13,43 @@ import (
 )
 
 // Sessions counts open sessions and limits them, both in total and per client,
-// so that one client can't exhaust the frontend. The members enforce
-// finer-grained limits, and close idle sessions when they run out of slots.
+// so that one client can't exhaust the frontend. When it's full, the client
+// with the most sessions has to give one up. We can't leave that to the
+// members, because together they may have room for more sessions than we do,
+// and a client that stops reading keeps its session here after the member has
+// finished.
 //
 // The zero value is ready to use. Sessions is safe for concurrent use.
 type Sessions struct {
 	mu        sync.Mutex
 	total     int
-	byNetwork map[netip.Prefix]int
+	byNetwork map[netip.Prefix]map[*session]bool
 }
+
+// session is one client connection.
+type session struct {
+	client     *net.TCPConn
+	network    netip.Prefix
+	lastActive atomic.Int64    // when data last arrived from either side, in Unix nanoseconds
+	ctx        context.Context // canceled by close
+	cancel     context.CancelFunc
+}
+
+func newSession(client *net.TCPConn) *session {
+	sess := &session{client: client, network: clientNetwork(client)}
+	sess.ctx, sess.cancel = context.WithCancel(context.Background())
+	sess.recordActivity()
+	return sess
+}
+
+// close ends the session, and may be called from any goroutine. It sends no
+// reply, because the stream may be encrypted or in the middle of another reply.
+func (sess *session) close() {
+	sess.cancel()
+	sess.client.Close()
+}
+
+func (sess *session) recordActivity() { sess.lastActive.Store(time.Now().UnixNano()) }
 
 // sessionShares sets the per-client limit. Each client may use 1/sessionShares
 // of the total, such as 1,000 sessions out of 10,000.
@@ -33,32 +63,75 @@ func clientNetwork(client net.Conn) netip.Prefix {
 	return netip.PrefixFrom(addr, min(addr.BitLen(), 48)).Masked()
 }
 
-// acquire counts a new session from network and returns nil. If a limit has
-// been reached, it returns the SMTP reply to reject the client with instead.
-// Each successful call must be matched by a call to release.
-func (s *Sessions) acquire(network netip.Prefix, maxSessions int) *mail.Reply {
+// acquire counts a new session, which the caller must later release. If a limit
+// has been reached, it returns the SMTP reply to reject the client with instead.
+// If another session had to make room, it's returned for the caller to close.
+func (s *Sessions) acquire(sess *session, maxSessions int) (evicted *session, rejection *mail.Reply) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case s.byNetwork[network] >= maxSessions/sessionShares:
-		return reply.BusyClient.Reply()
-	case s.total >= maxSessions:
-		return reply.Busy.Reply()
-	case s.byNetwork == nil:
-		s.byNetwork = map[netip.Prefix]int{}
+	held := len(s.byNetwork[sess.network])
+	if held >= maxSessions/sessionShares {
+		return nil, reply.BusyClient.Reply()
 	}
+
+	if s.total >= maxSessions {
+		// Only evict from a client that will still have as many sessions as this
+		// one, or equally busy clients would keep interrupting each other.
+		busiest := s.busiestClient()
+		if len(busiest) <= held+1 {
+			return nil, reply.Busy.Reply()
+		}
+		evicted = longestIdle(busiest)
+		s.remove(evicted)
+	}
+
+	if s.byNetwork == nil {
+		s.byNetwork = map[netip.Prefix]map[*session]bool{}
+	}
+	if held == 0 {
+		s.byNetwork[sess.network] = map[*session]bool{}
+	}
+	s.byNetwork[sess.network][sess] = true
 	s.total++
-	s.byNetwork[network]++
-	return nil
+	return evicted, nil
 }
 
-func (s *Sessions) release(network netip.Prefix) {
+// busiestClient returns the sessions of the client that has the most. s.mu must
+// be held.
+func (s *Sessions) busiestClient() (busiest map[*session]bool) {
+	for _, sessions := range s.byNetwork {
+		if len(sessions) > len(busiest) {
+			busiest = sessions
+		}
+	}
+	return busiest
+}
+
+func longestIdle(sessions map[*session]bool) (idlest *session) {
+	for sess := range sessions {
+		if idlest == nil || sess.lastActive.Load() < idlest.lastActive.Load() {
+			idlest = sess
+		}
+	}
+	return idlest
+}
+
+func (s *Sessions) release(sess *session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.remove(sess)
+}
+
+// remove stops counting sess, unless it has already been evicted. s.mu must be held.
+func (s *Sessions) remove(sess *session) {
+	sessions := s.byNetwork[sess.network]
+	if !sessions[sess] {
+		return
+	}
 	s.total--
-	s.byNetwork[network]--
-	if s.byNetwork[network] == 0 {
-		delete(s.byNetwork, network)
+	delete(sessions, sess)
+	if len(sessions) == 0 {
+		delete(s.byNetwork, sess.network)
 	}
 }
 
