@@ -26,7 +26,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 	}
 	for _, result := range []string{"ok", "denied", "unavailable", "limited"} {
 		w.Counter("smtp_auth_total",
-			"Authentication attempts by result: ok, denied, away (password could not be checked), limited (too many earlier failures).",
+			"Authentication attempts by result: ok, denied, unavailable (password could not be checked), limited (too many earlier failures).",
 			float64(s.Auth[result]), "result", result)
 	}
 
