@@ -289,8 +289,11 @@ func (p problem) run(t *testing.T, rng *rand.Rand) {
 				}
 			}
 		})
-		if n := d.status().Open; n > maxInFlightRecipients+reserveRecipients {
-			t.Fatalf("%d recipients are in flight", n)
+		d.mu.Lock()
+		n := max(d.localSlots.inFlight, d.externalSlots.inFlight)
+		d.mu.Unlock()
+		if n > maxInFlightRecipients+reserveRecipients {
+			t.Fatalf("%d recipients are in flight in one pool", n)
 		}
 	}
 

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// This file limits the recipients in flight, both in total and per mailbox. A
+// This file limits the recipients in flight, both per pool and per mailbox. A
 // few messages to a long list can reach either limit and then hang in their
 // final step, where interrupting them would cause duplicates. Other mail gets
 // past them in smaller transactions.
 
 const (
-	maxInFlightRecipients = 1000 // includes those whose outcome hasn't been applied yet
+	maxInFlightRecipients = 1000 // per pool; includes those whose outcome hasn't been applied yet
 	reserveRecipients     = 200  // allowed in addition while slow deliveries hold at least as many
 	reserveShare          = 10   // a job that's over the limits gets 1/reserveShare of what's free
 )
@@ -27,19 +27,14 @@ func (d *Deliverer) allowedRecipients(j *Job, c class) int {
 			n = 1
 		}
 	}
-	if d.inFlightRecipients+n <= maxInFlightRecipients && pool.fitsRecipients(n, c) {
+	if pool.inFlight+n <= maxInFlightRecipients && pool.fitsRecipients(n, c) {
 		return n
 	}
-	if !d.mayUseReserve() {
+	if !pool.mayUseReserve() {
 		return 0 // the running deliveries will soon finish or become slow
 	}
 
-	free := d.freeRecipients()
-	if c != fast {
-		// Leave half of the reserve for fast deliveries and the other pool.
-		free = min(free, maxInFlightRecipients+reserveRecipients/2-pool.recipients[untested]-pool.recipients[slow])
-	}
-	share := max(0, (free+reserveShare-1)/reserveShare)
+	share := max(0, (pool.freeRecipients(c)+reserveShare-1)/reserveShare)
 	if n > share && c == slow && pool == &d.externalSlots && d.lookupCircuit(j.Destination).running > 0 {
 		return 0 // splitting the job would only add uploads to a congested link
 	}
@@ -59,16 +54,18 @@ func (s *slotPool) fitsRecipients(n int, c class) bool {
 	return true
 }
 
-func (d *Deliverer) mayUseReserve() bool {
-	return d.localSlots.recipients[slow]+d.externalSlots.recipients[slow] >= reserveRecipients
-}
+func (s *slotPool) mayUseReserve() bool { return s.recipients[slow] >= reserveRecipients }
 
-// freeRecipients returns how many more recipients can be in flight, which may
-// be negative. d.mu must be held.
-func (d *Deliverer) freeRecipients() int {
-	free := maxInFlightRecipients - d.inFlightRecipients
-	if d.mayUseReserve() {
+// freeRecipients returns how many more recipients can start in class c, which
+// may be negative.
+func (s *slotPool) freeRecipients(c class) int {
+	free := maxInFlightRecipients - s.inFlight
+	if s.mayUseReserve() {
 		free += reserveRecipients
+	}
+	if c != fast {
+		// Leave half of the reserve for fast deliveries.
+		free = min(free, maxInFlightRecipients+reserveRecipients/2-s.recipients[untested]-s.recipients[slow])
 	}
 	return free
 }

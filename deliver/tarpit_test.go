@@ -1,0 +1,58 @@
+package deliver
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"mailraft/internal/await"
+)
+
+// stallAfterDot simulates servers that take nine minutes to reply to the final
+// dot, just within the timeout, if their name starts with "tarpit".
+func stallAfterDot(ctx context.Context, a *Attempt) []RecipientResult {
+	if err := a.BeginFinalStep(); err != nil {
+		return reply(a, 451, "4.4.2")
+	}
+	if strings.HasPrefix(string(a.Destination.Key), "tarpit") && !await.Sleep(ctx, 9*time.Minute) {
+		results := reply(a, 451, "4.4.2")
+		for i := range results {
+			results[i].Uncertain = true
+		}
+		return results
+	}
+	return reply(a, 250, "2.0.0")
+}
+
+// toDomain routes a job by MX records.
+func toDomain(j *Job) { toAddress("mx:" + string(j.Destination.Key))(j) }
+
+// The servers reply promptly at first, so their later deliveries start as fast
+// and aren't subject to the limits on slow ones.
+func TestExternalServersCannotUseTheRecipientsOfMailboxes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		d := w.start(t)
+		addToEachDomain := func(messages, recipients int) {
+			for n := range 12 {
+				for range messages {
+					w.add(fmt.Sprint("tarpit", n), recipients, toDomain)
+				}
+				advance(2 * slowThreshold)
+			}
+		}
+		addToEachDomain(10, 1)
+		w.set(func() { w.deliver = stallAfterDot })
+		addToEachDomain(10, 100)
+		if n := d.status().Open; n != maxInFlightRecipients+reserveRecipients {
+			t.Fatalf("setup: only %d recipients are in flight", n)
+		}
+
+		w.add("db", 1)
+		advance(time.Second)
+		wantDelivered(t, w, 1)
+	})
+}
