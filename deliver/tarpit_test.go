@@ -56,3 +56,73 @@ func TestExternalServersCannotUseTheRecipientsOfMailboxes(t *testing.T) {
 		wantDelivered(t, w, 1)
 	})
 }
+
+func TestBouncesStalledAfterTheDotMakeWayForOtherBounces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		w.deliver = stallAfterDot
+		for n := range 50 {
+			w.add(fmt.Sprint("tarpit", n), 1, toDomain, bounce)
+		}
+		w.start(t)
+		advance(time.Second)
+
+		w.add("healthy", 1, toDomain, bounce)
+		advance(4 * time.Minute)
+		wantTried(t, w, "healthy", 1)
+	})
+}
+
+// The bounces start as fast, so none of them has to wait for a slot.
+func TestBouncesThatBecomeSlowLeaveSlotsForOtherMail(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		w.start(t)
+		addToEachDomain := func() {
+			for n := range 25 {
+				for range maxDomainConcurrency {
+					w.add(fmt.Sprint("tarpit", n), 1, toDomain, bounce)
+				}
+				advance(slowThreshold)
+			}
+		}
+		addToEachDomain()
+		w.set(func() { w.deliver = stallAfterDot })
+		addToEachDomain()
+
+		w.add("new", 1, toDomain)
+		advance(time.Second)
+		wantTried(t, w, "new", 1)
+	})
+}
+
+func TestBouncesAreNotDuplicatedNeedlessly(t *testing.T) {
+	for _, tt := range []struct {
+		name    string
+		route   func(*Job)
+		bounces int
+	}{
+		{name: "domains, within the share", route: toDomain, bounces: defaultMaxDeliveries / bounceShare},
+		{name: "next hops, with others waiting", route: toExternal, bounces: 2 * defaultMaxDeliveries / bounceShare},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld()
+				w.deliver = stallAfterDot
+				for n := range tt.bounces {
+					w.add(fmt.Sprint("tarpit", n), 1, tt.route, bounce)
+				}
+				d := w.start(t)
+				advance(20 * time.Minute)
+
+				if got := d.Counts(); got.Uncertain != 0 || int(got.Relayed) != tt.bounces {
+					t.Errorf("got %+v, want %d bounces relayed at the first attempt", got, tt.bounces)
+				}
+			})
+		})
+	}
+}
