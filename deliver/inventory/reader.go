@@ -180,7 +180,8 @@ type cacheEntry struct {
 	since mail.Time // covers messages accepted at or after this time
 	// read fetches the inventory on its first call, and returns the same result
 	// from then on.
-	read func() (Inventory, error)
+	read     func() (Inventory, error)
+	isFilled bool // the fetch has finished; guarded by Reader.mu
 }
 
 const (
@@ -211,6 +212,14 @@ func (r *Reader) readCached(ctx context.Context, k cacheKey, since mail.Time) (I
 	return e.read()
 }
 
+// isCached reports whether readCached can return without waiting for the server.
+func (r *Reader) isCached(k cacheKey, since mail.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	e := r.cache[k]
+	return e != nil && e.isFilled && since >= e.since
+}
+
 // fillEntry fetches the inventory for e and schedules its eviction. The entry
 // is evicted immediately if the fetch fails or the cache is full.
 func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inventory, error) {
@@ -218,6 +227,7 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	e.isFilled = true
 	r.cachedMessages += len(inventory.FolderByID) // FolderByID has one entry per message
 	remove := func() {
 		r.cachedMessages -= len(inventory.FolderByID)

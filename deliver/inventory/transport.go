@@ -103,7 +103,13 @@ func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliv
 	addr := a.Destination.IMAP
 	sendAt := a.RequestedAt.Add(MaxWait)
 	mayWait := a.ResubmitRequest != 0 && t.Now() < sendAt && !a.IsLastAttempt
-	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
+
+	// A resubmission is stamped with the original message's ID, so look for
+	// that among the mail since the original was accepted.
+	id, acceptedAt := a.OriginalIDAndTime()
+	key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.ResubmitRequest}
+	needsServer := r.InDoubt || !t.Reader.isCached(key, acceptedAt)
+	if needsServer && !mayWait && t.Reader.expectsFailure(addr, r.Address) {
 		return deliver.RecipientResult{} // recent reads have failed, so send without waiting for another timeout
 	}
 
@@ -113,15 +119,11 @@ func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliv
 		defer cancel()
 	}
 
-	// A resubmission is stamped with the original message's ID, so look for
-	// that among the mail since the original was accepted.
-	id, acceptedAt := a.OriginalIDAndTime()
 	var inventory Inventory
 	var err error
 	if r.InDoubt { // a cached inventory could predate the last attempt
 		inventory, err = t.Reader.Read(ctx, addr, r.Address, acceptedAt)
 	} else {
-		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.ResubmitRequest}
 		inventory, err = t.Reader.readCached(ctx, key, acceptedAt)
 	}
 

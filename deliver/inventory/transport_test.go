@@ -163,6 +163,20 @@ func TestBrokenMailboxDoesNotDisableChecksForOthers(t *testing.T) {
 	})
 }
 
+func TestCachedInventoryIsUsedWhileOtherMailboxesFail(t *testing.T) {
+	runSite(t, func(s *site) {
+		s.unknownPrefix = "removed"
+		time.Sleep(MaxWait)
+		s.want(s.resubmission(1), "skipped")
+		for n := range maxFailures {
+			removed := s.resubmission(1)
+			removed.Recipients[0].Address = fmt.Sprintf("removed%d@example.test", n)
+			s.want(removed, "sent")
+		}
+		s.want(s.resubmission(1), "skipped")
+	})
+}
+
 func TestSlowResponsesLeaveRemainingRecipientsDue(t *testing.T) {
 	runSite(t, func(s *site) {
 		s.isSilent = true
