@@ -273,18 +273,23 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 		}
 	}
 
-	ifAllRejected := missing
+	ifNoneAccepted := missing
 	if len(controls) == 0 {
 		controls = []mail.Address{{Local: "postmaster", Domain: domainOf(q.Address)}}
-		ifAllRejected = inconclusive
+		ifNoneAccepted = inconclusive
 	}
 
 	for _, a := range controls {
-		if _, res, _ := v.queryOnce(ctx, q.Server, a.String()); res != missing {
-			return res
+		switch _, res, err := v.queryOnce(ctx, q.Server, a.String()); {
+		case err != nil:
+			return inconclusive
+		case res == exists:
+			return exists
+		case res == inconclusive: // its mailbox may be full, so try the others
+			ifNoneAccepted = inconclusive
 		}
 	}
-	return ifAllRejected
+	return ifNoneAccepted
 }
 
 // shareIfNew queues q's result to be shared if the replicated state needs it.
