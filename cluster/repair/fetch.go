@@ -1,7 +1,6 @@
 package repair
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"time"
@@ -55,7 +54,6 @@ const (
 	maxRetryWait = time.Minute            // cap on the backoff between attempts
 	pollInterval = 250 * time.Millisecond // how often to check the queues when nothing is ready
 	maxFetches   = 32                     // concurrent fetches, which can share disk syncs
-	fetchTimeout = 5 * time.Minute
 	// The scan pauses at these limits, since finding more missing content would
 	// only waste memory.
 	maxQueued      = 2000    // items not yet attempted; higher when scanning new messages
@@ -192,12 +190,14 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		isLocal = r.Content.Revalidate(id)
 	}
 
-	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
-	defer cancel()
 	// Pull succeeds without transferring anything if the content is already
 	// here, so we call it either way. isLocal only keeps that case from being
 	// counted as a fetch.
-	err := r.peers.Pull(ctx, item.content)
+	//
+	// Don't set a deadline. A canceled transfer starts over, so large messages
+	// that share a slow link would never finish. Pull fails by itself if the
+	// peer stops sending.
+	err := r.peers.Pull(r.ctx, item.content)
 	if err == nil {
 		r.recordIntact(id)
 	}

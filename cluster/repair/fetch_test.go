@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"context"
 	"slices"
 	"sync/atomic"
 	"syscall"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/await"
 	"mailraft/internal/mail"
 )
 
@@ -139,6 +141,30 @@ func TestCorruptDeliveredMailDoesNotBlockTakeovers(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		if _, active := r.Complete(); active != 1 {
 			t.Errorf("corrupt undelivered mail is complete up to %d, want 1", active)
+		}
+	})
+}
+
+// slowPeers takes half an hour for each transfer, as when many large messages
+// share a slow link.
+type slowPeers struct{ peers }
+
+func (p *slowPeers) Pull(ctx context.Context, c mail.Content) error {
+	if !await.Sleep(ctx, 30*time.Minute) {
+		return ctx.Err()
+	}
+	return p.peers.Pull(ctx, c)
+}
+
+func TestSlowFetchIsAllowedToFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, stop := newDisk(t, 1).open()
+		defer stop()
+		r.Start(&slowPeers{peers{t: t, to: r.Content}}, make(proposals, 1), spawn)
+		time.Sleep(31 * time.Minute)
+
+		if p := r.Progress(); p.Fetched != 1 || p.Missing != 0 {
+			t.Errorf("got %+v, want the message to have been fetched", p)
 		}
 	})
 }
