@@ -219,8 +219,9 @@ type Refill struct {
 	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated time to finish
 	Fetched       int64         `json:"fetched"`
 	FetchedBytes  int64         `json:"fetched_bytes"`
-	Damaged       int64         `json:"damaged"`  // corrupt blobs that were still needed and had to be fetched again
-	Repaired      int64         `json:"repaired"` // corrupt blobs replaced from another member
+	Damaged       int64         `json:"damaged"`              // corrupt blobs that were still needed and had to be fetched again
+	Repaired      int64         `json:"repaired"`             // corrupt blobs replaced from another member
+	Unrepaired    int64         `json:"unrepaired,omitempty"` // corrupt blobs that are still needed and haven't been replaced
 }
 
 // IsPending reports whether the member is missing content or hasn't finished checking.

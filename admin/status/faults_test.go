@@ -233,6 +233,21 @@ func TestMailIsNotFullyProtectedWhileCorruptDiskIsScrubbed(t *testing.T) {
 	}
 }
 
+func TestOnlyCorruptContentThatIsStillNeededReducesProtection(t *testing.T) {
+	b := admintest.New(t)
+	want := currentStatus(t, b).Answers.Protected.Short
+
+	b.Member.Refill = api.Refill{Damaged: 1}
+	if got := currentStatus(t, b).Answers.Protected; got.Short != want {
+		t.Errorf("protected after the message was deleted: %+v", got)
+	}
+
+	b.Member.Refill.Unrepaired = 1
+	if got := currentStatus(t, b).Answers.Protected; got.Short == want {
+		t.Errorf("protected while the message is needed: %+v", got)
+	}
+}
+
 func TestFailedContentScrubIsReported(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Scrub = api.Scrub{Unchecked: 1, Error: "segment 7: permission denied"}

@@ -240,17 +240,20 @@ var checkDiskErrors = advise("Check for disk errors", "journalctl --dmesg --prio
 // the warning remains for corruptionWarnPeriod even if everything has been
 // repaired.
 func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
-	unrepaired := m.Refill.Damaged - m.Refill.Repaired
+	unrepaired := m.Refill.Unrepaired
 	isRecent := m.Scrub.LastDamageTime != 0 && e.now.Sub(m.Scrub.LastDamageTime) <= corruptionWarnPeriod
 	if unrepaired <= 0 && !isRecent {
 		return
 	}
 
-	// Damaged and Repaired are reset when the member restarts. Missing counts
-	// all the content that the member needs but doesn't have, so it also covers
+	// Unrepaired is reset when the member restarts. Missing counts all the
+	// content that the member needs but doesn't have, so it also covers
 	// corruption found before then.
 	unrepaired = max(unrepaired, m.Refill.Missing)
 	state := "Those found so far have been restored from other members."
+	if m.Refill.Repaired < m.Refill.Damaged {
+		state = "Those found so far have been restored from other members, or are no longer needed."
+	}
 	var protection api.StatusAnswer
 	if unrepaired > 0 {
 		state = countMessages(int(unrepaired), "still needs", "still need") + " to be restored from other members."

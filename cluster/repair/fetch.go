@@ -2,6 +2,7 @@ package repair
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
@@ -88,6 +89,24 @@ func (r *Repairer) recordIntact(id mail.ContentID) {
 		delete(r.corrupt, id)
 		r.counts.Repaired++
 		r.Logger.Info("repaired corrupt content", "content", id.String())
+	}
+}
+
+// forgetDeletedCorrupt stops tracking corrupt content that no message uses
+// anymore, and so will never be repaired.
+func (r *Repairer) forgetDeletedCorrupt() {
+	r.mu.Lock()
+	ids := slices.Collect(maps.Keys(r.corrupt))
+	r.mu.Unlock()
+
+	v := r.State.View()
+	defer v.Close()
+	for _, id := range ids {
+		if _, wanted := v.LookupContent(id); !wanted {
+			r.mu.Lock()
+			delete(r.corrupt, id)
+			r.mu.Unlock()
+		}
 	}
 }
 

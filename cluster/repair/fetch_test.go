@@ -168,3 +168,28 @@ func TestSlowFetchIsAllowedToFinish(t *testing.T) {
 		}
 	})
 }
+
+func TestCorruptContentOfDeletedMessageNeedsNoRepair(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := newDisk(t, 1)
+		r, stop := d.open()
+		empty, stopEmpty := newDisk(t, 0).open()
+		defer stopEmpty()
+		defer stop()
+		replayed := &replayedState{State: r.State, steps: []State{r.State, empty.State}}
+		r.State = replayed
+		store(t, r.Content, contentID(0))
+		d.flip(body(contentID(0)))
+		r.Start(pullFunc(func(mail.Content) error { return syscall.ECONNREFUSED }), make(proposals, 1), spawn)
+		time.Sleep(2 * time.Minute)
+		if p := r.Progress(); p.Unrepaired != 1 {
+			t.Fatalf("got %+v, want 1 unrepaired item", p)
+		}
+
+		replayed.step.Add(1) // deletes the message
+		time.Sleep(2 * time.Minute)
+		if p := r.Progress(); p.Unrepaired != 0 || p.Damaged != 1 || p.Repaired != 0 {
+			t.Errorf("got %+v, want 1 corrupt item that needs no repair", p)
+		}
+	})
+}

@@ -98,6 +98,7 @@ type Progress struct {
 	FetchedBytes  int64
 	Damaged       int64 // local items found to be corrupt
 	Repaired      int64 // corrupt items that have been replaced
+	Unrepaired    int64 // corrupt items that are still needed and haven't been replaced
 }
 
 // Progress returns the current progress, for status reports.
@@ -113,6 +114,7 @@ func (r *Repairer) Progress() Progress {
 	s := r.counts
 	s.Missing = int64(len(r.missing))
 	s.Unavailable = int64(r.unavailable)
+	s.Unrepaired = int64(len(r.corrupt))
 	for _, item := range r.missing {
 		s.MissingBytes += item.content.Size
 		if item.active && item.tries > 0 {
