@@ -158,6 +158,14 @@ func TestLoginTestOpensNoFolder(t *testing.T) {
 	}
 }
 
+func TestLoginTestStripsUnknownSubaddress(t *testing.T) {
+	f := newFakeServer(t)
+	f.unknownPrefix = "ann+"
+	if err := (&Reader{Login: master}).TestLogin(t.Context(), "imap://mbx", "ann+lists@example.test"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
 	const folder = "Lists&ABs-" // "Lists" and ESC, in modified UTF-7
 	f := newFakeServer(t)

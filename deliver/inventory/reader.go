@@ -56,29 +56,39 @@ func (r *Reader) Read(ctx context.Context, addr, mailbox string, since mail.Time
 // ReadUntracked fetches a fresh inventory, covering at least the messages
 // accepted at or after since, without affecting the server's failure count,
 // which suits an administrator's query. It's like the package-level Read, but
-// also handles subaddresses (user+detail@domain).
+// also handles subaddresses (see asUser).
+func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since mail.Time) (inventory Inventory, err error) {
+	err = r.asUser(addr, mailbox, func(user string) (err error) {
+		inventory, err = Read(ctx, r.Login, addr, user, since)
+		return err
+	})
+	return inventory, err
+}
+
+// asUser calls session with the username to log in as for mailbox. For a
+// subaddress (user+detail@domain), it may call it twice.
 //
 // Most servers deliver a subaddress to the user's mailbox and don't accept it
 // as a login. On others it's a separate mailbox, and searching the user's would
 // be wrong. We therefore strip the detail only after the server has rejected a
 // login with this very address, since one server can have both kinds.
-func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
+func (r *Reader) asUser(addr, mailbox string, session func(user string) error) error {
 	user := subaddressPattern.ReplaceAllString(mailbox, "$1@")
 	if user == mailbox {
-		return Read(ctx, r.Login, addr, mailbox, since)
+		return session(mailbox)
 	}
 	state := r.subaddressStateFor(addr, mailbox)
 	state.mu.Lock()
 	defer state.mu.Unlock()
 	if !state.stripDetail {
-		if inventory, err := Read(ctx, r.Login, addr, mailbox, since); !errors.Is(err, errLoginRejected) {
-			return inventory, err
+		if err := session(mailbox); !errors.Is(err, errLoginRejected) {
+			return err
 		}
 	}
-	inventory, err := Read(ctx, r.Login, addr, user, since)
+	err := session(user)
 	// After any error, try the full address again next time.
 	state.stripDetail = err == nil
-	return inventory, err
+	return err
 }
 
 // subaddressPattern matches "anna+lists@" in anna+lists@example.org and
@@ -115,12 +125,15 @@ func (r *Reader) subaddressStateFor(addr, mailbox string) *subaddressState {
 // mailbox yet, Dovecot would create an INBOX, which version 2.3.19 can't
 // automatically merge with the real one.
 func (r *Reader) TestLogin(ctx context.Context, addr, mailbox string) error {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel() // closes the connection
-	client, err := logIn(ctx, r.Login, addr, mailbox)
-	if err == nil {
-		err = client.Logout().Wait()
-	}
+	err := r.asUser(addr, mailbox, func(user string) error {
+		ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+		defer cancel() // closes the connection
+		client, err := logIn(ctx, r.Login, addr, user)
+		if err != nil {
+			return err
+		}
+		return client.Logout().Wait()
+	})
 	r.recordResult(addr, mailbox, err)
 	return err
 }
