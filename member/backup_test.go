@@ -169,6 +169,17 @@ func TestRestoreRejectsCorruptBackupAndUsedDirectory(t *testing.T) {
 	}
 }
 
+func TestRestoreProgressEndsAtTheTotals(t *testing.T) {
+	h, _ := oneWithMail(t, 0, 2)
+	var contents int64
+	req := recovery.RestoreRequest{Progress: func(_ backup.Header, n, _ int64) { contents = n }}
+	saved := h.save()
+	i := h.configure()
+	if _, err := recovery.Restore(h.configs[i], bytes.NewReader(saved), req, quiet); err != nil || contents != 2 {
+		t.Errorf("progress ended at %d blobs (%v), want 2", contents, err)
+	}
+}
+
 // hook is a writer that calls a function once, partway through a backup.
 type hook struct {
 	bytes.Buffer

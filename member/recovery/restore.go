@@ -200,9 +200,9 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Heade
 		numPending++
 		w.Commit(c.NotAfter, func(err error) { pending <- err })
 		w = nil
-		// b.Trailer holds running totals, which don't include this blob yet.
+		// b.Trailer holds running totals, which already include this blob.
 		if progress != nil {
-			progress(b.Header, b.Trailer.ContentCount+1, b.Trailer.ContentBytes+c.Size)
+			progress(b.Header, b.Trailer.ContentCount, b.Trailer.ContentBytes)
 		}
 		return err
 	}
