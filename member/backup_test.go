@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/internal/ledger"
 	"mailraft/internal/mail"
+	"mailraft/member/boundary"
 	"mailraft/member/datadir"
 	"mailraft/member/recovery"
 	"mailraft/store/backup"
@@ -150,6 +151,13 @@ func TestRestoreRejectsCorruptBackupAndUsedDirectory(t *testing.T) {
 		}
 		if _, err := Start(c, quiet, nil); !errors.Is(err, datadir.ErrNoIdentity) {
 			t.Errorf("start after a failed restore: %v", err)
+		}
+	}
+	_, joinErr := boundary.Join(h.ctx, c, "127.0.0.1:1", "token")
+	_, initErr := boundary.Init(c, "other", nil)
+	for _, err := range []error{joinErr, initErr} {
+		if err == nil || !strings.Contains(err.Error(), "unfinished restore") {
+			t.Errorf("new member after a failed restore: %v", err)
 		}
 	}
 	if r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreRequest{}, quiet); err != nil || r.Name != "test" {

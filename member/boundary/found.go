@@ -47,6 +47,9 @@ func Init(c config.Config, boundaryName string, overrides map[string]string) (*d
 		return nil, err
 	}
 	defer unlock()
+	if err := datadir.CheckUnused(c.Dir); err != nil {
+		return nil, err
+	}
 
 	f, err := NewFounder(c)
 	if err != nil {

@@ -28,7 +28,7 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 	defer unlock()
 	// Check the directory first. Joining may replace an existing member, so we
 	// mustn't send the request unless we'll be able to save the new identity.
-	if err := datadir.CheckNoIdentity(c.Dir); err != nil {
+	if err := datadir.CheckUnused(c.Dir); err != nil {
 		return nil, err
 	}
 	token, err := pki.ParseToken(tokenText)

@@ -316,6 +316,25 @@ func CheckNoIdentity(dir string) error {
 	return nil
 }
 
+// FileRestoring, in the data directory, marks a restore in progress. If a later
+// restore finds it, the existing stores are known to be left over from a failed
+// attempt and can be deleted.
+const FileRestoring = "RESTORING"
+
+// CheckUnused is like [CheckNoIdentity], but also rejects the remains of a
+// failed restore. A new member would mistake their state for a corrupt copy of
+// its own.
+func CheckUnused(dir string) error {
+	if err := CheckNoIdentity(dir); err != nil {
+		return err
+	}
+	if _, err := os.Stat(filepath.Join(dir, FileRestoring)); err == nil {
+		return fmt.Errorf("data directory %s contains an unfinished restore: "+
+			`run "mailraft snapshot restore" again, or empty the directory to start from scratch`, dir)
+	}
+	return nil
+}
+
 // Create writes a new identity to the data directory dir, which must not belong
 // to a member yet. contents maps filenames to data, and may hold any of the
 // key, certificate, CA, FileSecret and FileFound. The member.json file is

@@ -43,11 +43,6 @@ type Restoration struct {
 	MissingContent int           `json:"missing_content"` // messages whose content wasn't in the backup
 }
 
-// fileRestoring marks a restore in progress. If a later restore finds it, the
-// existing stores are known to be left over from a failed attempt and can be
-// deleted.
-const fileRestoring = "RESTORING"
-
 // Restore creates a new cluster from the backup read from in, with the member
 // configured in c as its first member. The data directory must not already
 // contain an identity or stores. The cluster gets the backup's state and
@@ -88,24 +83,24 @@ func Restore(c config.Config, in io.Reader, req RestoreRequest, log hclog.Logger
 	if err := founder.Identity.Create(c.Dir, founder.Files); err != nil {
 		return r, err
 	}
-	return r, os.Remove(c.Path(fileRestoring))
+	return r, os.Remove(c.Path(datadir.FileRestoring))
 }
 
 // clearForRestore prepares the data directory by deleting anything left by an
-// unfinished restore, and ensuring that fileRestoring exists. It returns an
-// error if the directory has an identity or any other stores.
+// unfinished restore, and ensuring that datadir.FileRestoring exists. It
+// returns an error if the directory has an identity or any other stores.
 func clearForRestore(c *config.Config) error {
 	if _, err := os.Stat(datadir.IdentityDir(c.Dir)); err == nil {
 		return fmt.Errorf("data directory %s already belongs to a member or a joining host: "+
 			"choose another dir, or remove this one if you can afford to lose its queued mail", c.Dir)
 	}
-	if _, err := os.Stat(c.Path(fileRestoring)); err != nil {
+	if _, err := os.Stat(c.Path(datadir.FileRestoring)); err != nil {
 		for _, name := range restoredDirs {
 			if _, err := os.Stat(c.Path(name)); !errors.Is(err, os.ErrNotExist) {
 				return fmt.Errorf("%s exists: a backup can only be restored into an empty data directory", c.Path(name))
 			}
 		}
-		return files.WriteFile(c.Path(fileRestoring), nil) // lets a later restore delete what we create
+		return files.WriteFile(c.Path(datadir.FileRestoring), nil) // lets a later restore delete what we create
 	}
 	for _, name := range restoredDirs {
 		if err := os.RemoveAll(c.Path(name)); err != nil {
