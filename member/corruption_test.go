@@ -216,6 +216,26 @@ func TestCorruptLogAndStatePreventStartup(t *testing.T) {
 	h.ready()
 }
 
+// An older log can't be detected by its term if there hasn't been an election.
+func TestVerifyDetectsOlderLogOfSameTerm(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	h.propose(command.KindMark, command.Mark{})
+	h.stop(0)
+	dir, err := datadir.OpenOffline(&h.configs[0], quiet, func(err error) { t.Error(err) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	applied, _ := dir.FSM.Applied()
+	last, err := dir.Log.LastIndex()
+	if err := errors.Join(err, dir.Log.DeleteRange(applied, last), dir.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	if found, text := h.verify(0); found != 1 || !strings.Contains(text, "missing from the log") {
+		t.Errorf("verify found %d problems, want it to report the missing entry:\n%s", found, text)
+	}
+}
+
 // A corrupt block in the state hides rows. Commands that read a stopped
 // member's directory must report this, or an operator might delete a directory
 // that still holds undelivered mail.

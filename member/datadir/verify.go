@@ -41,6 +41,8 @@ type verifier struct {
 	problems int      // number found so far
 	identity Identity // set by checkIdentity; zero if unreadable or marked unusable
 	unusable error    // set by checkIdentity if the directory is marked unusable
+
+	isInstalling bool // set by checkState if a snapshot installation was interrupted
 }
 
 func (v *verifier) reportDamage(what string, err error) {
@@ -128,6 +130,7 @@ func (v *verifier) checkState() (required map[mail.ContentID]bool, applied table
 		return nil, applied, err
 	}
 
+	v.isInstalling = machine.Installing()
 	view := machine.View()
 	defer view.Close()
 	applied = view.Applied()
@@ -152,21 +155,36 @@ func (v *verifier) checkState() (required map[mail.ContentID]bool, applied table
 	return required, applied, nil
 }
 
-// checkLog checks every log entry, that there's no gap between the state and
-// the log, and that the log's current term isn't behind the state's.
+// checkLog checks every log entry, and that the log matches the state.
 func (v *verifier) checkLog(applied tables.Applied) {
-	r, err := raftlog.Check(filepath.Join(v.dir, DirLog, fileLog))
+	path := filepath.Join(v.dir, DirLog, fileLog)
+	r, err := raftlog.Check(path)
 	if err != nil {
 		v.reportDamage("log", err)
 		return
 	}
-	if r.First > applied.Index+1 {
-		v.reportDamage("log", fmt.Errorf("log starts at entry %d, but the state ends at entry %d", r.First, applied.Index))
-	}
-	if r.Term < applied.Term {
-		v.reportDamage("log", fmt.Errorf("log ends in term %d, but the state is already in term %d", r.Term, applied.Term))
+	if err := v.matchLog(path, applied); err != nil {
+		v.reportDamage("log", err)
 	}
 	v.printf("log       entries %d to %d, term %d", r.First, r.Last, r.Term)
+}
+
+// matchLog compares the log at path with the state, as the member does at
+// startup.
+func (v *verifier) matchLog(path string, applied tables.Applied) error {
+	log, unlock, err := raftlog.OpenReadOnly(path, func(error) {}) // MatchState also returns read errors
+	if err != nil {
+		return err
+	}
+	defer unlock()
+
+	switch {
+	case log != nil:
+		_, _, err = log.MatchState(applied.Index, applied.Term, v.isInstalling)
+	case applied.Index > 0:
+		err = fmt.Errorf("log is missing, but the state ends at entry %d", applied.Index)
+	}
+	return err
 }
 
 // checkContent checks every content file, and removes the intact blobs from
