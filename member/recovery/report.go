@@ -22,6 +22,11 @@ type Recovery struct {
 	MemberID   mail.MemberID `json:"queue_database_id"`
 	Done       bool          `json:"done"` // the recovery has been performed
 
+	// Corruption is the error from when this member found its log or state
+	// corrupt, if it hasn't healed since. It doesn't prevent a recovery, because
+	// there may be no other survivor.
+	Corruption string `json:"corruption,omitempty"`
+
 	// Entries up to CertainIndex are known to have been committed, though this
 	// member may only have applied them up to AppliedIndex. Later entries up to
 	// LastIndex are in its log and will be treated as committed. Anything
@@ -79,6 +84,10 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	r.Lost = p.lostMembers(dir.Identity.ID, b)
 	if err := p.checkRecoverable(dir.Identity.ID, b); err != nil {
 		return err
+	}
+
+	if damage := dir.Identity.KnownDamage(); damage != nil {
+		r.Corruption = damage.Error()
 	}
 
 	// We know an entry was committed if we applied it, or if any member
@@ -142,6 +151,11 @@ func (r *Recovery) Warnings() (text []string) {
 		text = append(text, fmt.Sprintf("%s for content that is only stored on other members; "+
 			"rejoin the members of the affected shards with their old content directories, or this mail will be lost",
 			english.Plural(r.Elsewhere, "message is waiting", "messages are waiting")))
+	}
+	if r.Corruption != "" {
+		text = append(text, fmt.Sprintf("the log or state on %s is CORRUPT (%s), and a recovery will not repair it; "+
+			"if another member survived, recover on that one even if its log is older, then salvage the mail from %s",
+			r.Member, r.Corruption, r.Member))
 	}
 	return text
 }
