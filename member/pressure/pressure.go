@@ -24,8 +24,9 @@ import (
 
 const (
 	interval            = 2 * time.Second
-	countIntervalFactor = 200 // spend at most 1/200 of the time counting the queue
-	unknown             = -1  // resubmit.Meter treats negative values as unknown
+	countIntervalFactor = 200         // spend at most 1/200 of the time counting the queue
+	maxCountDelay       = time.Minute // overrides countIntervalFactor, so that one stalled count can't freeze the level for hours
+	unknown             = -1          // resubmit.Meter treats negative values as unknown
 )
 
 // Config holds a Gauge's thresholds and dependencies.
@@ -76,14 +77,14 @@ func (g *Gauge) Last() resubmit.Pressure { return *g.last.Load() }
 
 // Run takes a measurement every two seconds until ctx is done. Counting a long
 // queue is expensive, so the delay between counts grows in proportion to how
-// long they take.
+// long they take, up to a minute.
 func (g *Gauge) Run(ctx context.Context) {
 	var queue resubmit.Resource
 	var nextCount time.Time
 	for {
 		if begin := time.Now(); !begin.Before(nextCount) {
 			queue = g.queue.Update(g.CountActive(g.queue.High))
-			nextCount = begin.Add(countIntervalFactor * time.Since(begin))
+			nextCount = time.Now().Add(min(countIntervalFactor*time.Since(begin), maxCountDelay))
 		}
 
 		current := resubmit.PressureOf(g.disk.Update(g.FreeSpace()), g.memory.Update(g.liveHeap()), queue)

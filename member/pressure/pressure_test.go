@@ -1,11 +1,16 @@
 package pressure
 
 import (
+	"context"
 	"runtime"
 	"runtime/debug"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"mailraft/member/config"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // liveHeap must include memory allocated since the last garbage collection, and
@@ -25,4 +30,29 @@ func TestLiveHeapIsCurrent(t *testing.T) {
 	if live := g.liveHeap(); live >= g.memory.High {
 		t.Errorf("liveHeap() = %d, which includes freed memory", live)
 	}
+}
+
+func TestCountingResumesSoonAfterAStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		counts := 0
+		g := New(Config{
+			Disk:      &config.Disk{},
+			Levels:    &config.Pressure{},
+			FreeSpace: func() int64 { return 1 << 30 },
+			CountActive: func(int64) int64 {
+				if counts++; counts == 1 {
+					time.Sleep(time.Minute)
+				}
+				return 0
+			},
+			OnChange: func() {},
+			Logger:   hclog.NewNullLogger(),
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+		defer cancel()
+		g.Run(ctx)
+		if counts < 2 {
+			t.Error("the queue wasn't counted again")
+		}
+	})
 }
