@@ -20,6 +20,7 @@ func (m *Member) openAlerts(s *admin.Server) {
 		State:      m.fsm,
 		Transports: m.transports,
 		SigningKey: m.cfg.SigningKey,
+		IsReverted: m.greeter.HasUnreportedRevert,
 		Logger:     log,
 	}
 

@@ -30,6 +30,7 @@ type Mailer struct {
 	// copy or next hop can use.
 	Transports map[string]deliver.Transport
 	SigningKey func() (*dkim.SignOptions, error) // returns nil if no DKIM key is configured
+	IsReverted func(mail.MemberID) bool          // passed to queue.IsPaused
 	Logger     hclog.Logger
 }
 
@@ -71,6 +72,10 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 			// A next hop always resolves, so the problem is with a database.
 			if !ok {
 				errs = append(errs, fmt.Errorf("%s: database %s has no active copy", r.Address, r.Database))
+				continue
+			}
+			if d, isDatabase := v.SharedDatabase(destination.Database); isDatabase && queue.IsPaused(v, &d, m.IsReverted) {
+				errs = append(errs, fmt.Errorf("%s: database %s is paused because its server was reverted", r.Address, r.Database))
 				continue
 			}
 			attempts[key] = m.newDirectAttempt(destination, to, signed)

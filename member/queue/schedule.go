@@ -179,7 +179,7 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 		s.wakeAt = min(s.wakeAt, d.SwitchoverDeadline)
 		return
 	}
-	if isDatabase && s.isPaused(q.v, &d) {
+	if isDatabase && IsPaused(q.v, &d, s.isReverted) {
 		s.wakeAt = min(s.wakeAt, q.now.Add(time.Second)) // s.isReverted can change without the state
 		return
 	}
@@ -205,11 +205,12 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	}
 }
 
-// isPaused reports whether d's mail has to wait for an activation, because the
-// active server was reverted to a snapshot and would reuse IMAP UIDs.
-func (s *Schedule) isPaused(v *tables.View, d *tables.Database) bool {
+// IsPaused reports whether d's mail has to wait for an activation, because the
+// active server was reverted to a snapshot and would reuse IMAP UIDs. See
+// [NewSchedule] for isReverted.
+func IsPaused(v *tables.View, d *tables.Database, isReverted func(mail.MemberID) bool) bool {
 	server := v.ServerOf(d.Name, d.Active)
-	return server.Revert.PausesService(d.ActivatedAt) || s.isReverted != nil && s.isReverted(server.Member)
+	return server.Revert.PausesService(d.ActivatedAt) || isReverted != nil && isReverted(server.Member)
 }
 
 // rotateDestinations rotates the sorted keys so that they start after last. The

@@ -1,0 +1,55 @@
+package alert
+
+import (
+	"context"
+	"testing"
+
+	"mailraft/admin/admintest"
+	"mailraft/deliver"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+
+	"github.com/emersion/go-msgauth/dkim"
+)
+
+// funcTransport accepts an attempt's only recipient if the function returns true.
+type funcTransport func(context.Context) bool
+
+func (accepts funcTransport) Deliver(ctx context.Context, _ *deliver.Attempt) []deliver.RecipientResult {
+	if accepts(ctx) {
+		return []deliver.RecipientResult{{Reply: mail.Reply{Code: 250}}}
+	}
+	return []deliver.RecipientResult{{Reply: mail.Reply{Code: 451}}}
+}
+
+func newTestMailer(b *admintest.Boundary, transport funcTransport) *Mailer {
+	return &Mailer{
+		State:      b,
+		Transports: map[string]deliver.Transport{"lmtp": transport, "maildir": transport},
+		SigningKey: func() (*dkim.SignOptions, error) { return nil, nil },
+	}
+}
+
+// A reverted server would give the alert a UID that it has used before.
+func TestAlertIsNotDeliveredToRevertedServer(t *testing.T) {
+	b := admintest.New(t)
+	b.ReportServer("a", admintest.HealthyServer())
+	deliveries, isUnreported := 0, false
+	m := newTestMailer(b, func(context.Context) bool { deliveries++; return true })
+	m.IsReverted = func(id mail.MemberID) bool { return isUnreported && id == admintest.M1 }
+	expect := func(when string, want int) {
+		t.Helper()
+		deliveries = 0
+		_, err := m.Send(t.Context(), "ops@example.test", nil)
+		if deliveries != want || (err == nil) != (want > 0) {
+			t.Errorf("%s: %d deliveries (%v), want %d", when, deliveries, err, want)
+		}
+	}
+
+	expect("before the revert", 1)
+	isUnreported = true
+	expect("before the report", 0)
+	b.Must(command.KindRollback, command.Rollback{Member: admintest.M1, RevertID: 1, From: b.Now})
+	isUnreported = false
+	expect("after the report", 0)
+}
