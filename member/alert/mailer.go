@@ -8,6 +8,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"mailraft/deliver"
@@ -86,17 +87,28 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 	}
 	v.Close()
 
+	// Deliver concurrently, so that a hung mailbox server can't use up the
+	// timeout before the other destinations have been tried.
+	var deliveries sync.WaitGroup
+	var mu sync.Mutex // guards replies and errs
 	for _, a := range attempts {
-		scheme, _, _ := strings.Cut(a.Destination.Addr, ":")
-		for i, result := range m.Transports[scheme].Deliver(ctx, a) {
-			reply := fmt.Sprintf("%s, %s: %s", a.Recipients[i].Address, a.Destination.Addr, &result.Reply)
-			if result.Reply.Code/100 == 2 {
-				replies = append(replies, reply)
-			} else {
-				errs = append(errs, errors.New(reply))
+		deliveries.Go(func() {
+			scheme, _, _ := strings.Cut(a.Destination.Addr, ":")
+			results := m.Transports[scheme].Deliver(ctx, a)
+
+			mu.Lock()
+			defer mu.Unlock()
+			for i, result := range results {
+				reply := fmt.Sprintf("%s, %s: %s", a.Recipients[i].Address, a.Destination.Addr, &result.Reply)
+				if result.Reply.Code/100 == 2 {
+					replies = append(replies, reply)
+				} else {
+					errs = append(errs, errors.New(reply))
+				}
 			}
-		}
+		})
 	}
+	deliveries.Wait()
 
 	slices.Sort(replies)
 	return strings.Join(replies, "; "), errors.Join(errs...)

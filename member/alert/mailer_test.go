@@ -2,11 +2,15 @@ package alert
 
 import (
 	"context"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"mailraft/admin/admintest"
 	"mailraft/deliver"
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 
 	"github.com/emersion/go-msgauth/dkim"
@@ -25,7 +29,7 @@ func (accepts funcTransport) Deliver(ctx context.Context, _ *deliver.Attempt) []
 func newTestMailer(b *admintest.Boundary, transport funcTransport) *Mailer {
 	return &Mailer{
 		State:      b,
-		Transports: map[string]deliver.Transport{"lmtp": transport, "maildir": transport},
+		Transports: map[string]deliver.Transport{"lmtp": transport, "smtp": transport},
 		SigningKey: func() (*dkim.SignOptions, error) { return nil, nil },
 	}
 }
@@ -52,4 +56,27 @@ func TestAlertIsNotDeliveredToRevertedServer(t *testing.T) {
 	b.Must(command.KindRollback, command.Rollback{Member: admintest.M1, RevertID: 1, From: b.Now})
 	isUnreported = false
 	expect("after the report", 0)
+}
+
+func TestHungDestinationDoesNotHoldUpOthers(t *testing.T) {
+	b := admintest.New(t)
+	b.Must(command.KindDirectory, command.Directory{
+		Domains: []directory.Domain{{Name: "pager.test", Kind: directory.Relay, NextHop: "smtp://127.0.0.1:25"}},
+		Groups:  []directory.Group{{Address: "ops@example.test", Members: []string{"ann@example.test", "ann@pager.test"}}},
+	})
+	var attempts atomic.Int32
+	m := newTestMailer(b, func(ctx context.Context) bool {
+		if attempts.Add(1) == 1 {
+			<-ctx.Done()
+		}
+		return ctx.Err() == nil
+	})
+
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), SendTimeout)
+		defer cancel()
+		if replies, err := m.Send(ctx, "ops@example.test", nil); !strings.Contains(replies, "250") || err == nil {
+			t.Errorf("got replies %q and error %v, want one success and one failure", replies, err)
+		}
+	})
 }
