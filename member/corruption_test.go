@@ -347,6 +347,15 @@ func TestHealingKeepsWhatSalvageNeeds(t *testing.T) {
 	if notices := h.members[1].localReport().Notices; len(notices) != 1 || !strings.Contains(notices[0].Text, "a bad block") {
 		t.Errorf("notices: %+v", notices)
 	}
+
+	// The administrator may now delete the old files to free space.
+	if err := os.RemoveAll(c.Path(datadir.DirDamaged)); err != nil {
+		t.Fatal(err)
+	}
+	h.stop(1)
+	h.start(1)
+	h.ready()
+	h.sameState()
 }
 
 // A member keeps running despite corruption while the others depend on it, and
