@@ -30,7 +30,7 @@ import (
 func TestClientRenewsCertificateOnUse(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	dir := filepath.Join(h.dir, "client")
-	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: tables.RoleReader, MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 func TestRemovedClientIsDisconnected(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	dir, addr := filepath.Join(h.dir, "client"), h.configs[0].Cluster.Listen
-	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: tables.RoleReader, MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ func TestHostsWithExpiredCertificatesRejoin(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	addr := h.configs[0].Cluster.Listen
 	newToken := func(role tables.Role) string {
-		token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+		token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: role, MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -159,7 +159,7 @@ func (h *testBoundary) enrollEachRole() map[tables.Role]*http.Client {
 	clients := map[tables.Role]*http.Client{}
 	addr := h.configs[0].Cluster.Listen
 	for _, role := range tables.ClientRoles {
-		token, err := h.any().NewToken(h.ctx, api.TokenRequest{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+		token, err := h.any().NewToken(h.ctx, api.TokenRequest{Role: role, MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())})
 		dir := filepath.Join(h.dir, string(role))
 		if err = errors.Join(err, boundary.Enroll(h.ctx, dir, "the-"+string(role), addr, token)); err != nil {
 			h.t.Fatal(err)

@@ -27,7 +27,7 @@ import (
 // joinAs joins a configured member using a token issued for req, and starts it.
 func (h *testBoundary) joinAs(i int, req api.TokenRequest) {
 	h.t.Helper()
-	req.Role, req.Uses, req.Lifetime = tables.RoleMember, 1, mail.Duration(time.Hour.Milliseconds())
+	req.Role, req.MaxUses, req.TTL = tables.RoleMember, 1, mail.Duration(time.Hour.Milliseconds())
 	inviter := h.any()
 	token, err := inviter.NewToken(h.ctx, req)
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 func (h *testBoundary) addWitness(tune ...func(*config.Config)) *Member {
 	h.t.Helper()
 	i := h.configure(tune...)
-	order := api.TokenRequest{Role: "member", Witness: true, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())}
+	order := api.TokenRequest{Role: "member", Witness: true, MaxUses: 1, TTL: mail.Duration(time.Hour.Milliseconds())}
 	token, err := h.members[0].NewToken(h.ctx, order)
 	if err != nil {
 		h.t.Fatal(err)
@@ -75,7 +75,7 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	if level, why := w.boundaryPressure(); level != resubmit.Normal {
 		t.Errorf("resubmission is paused: %s", why)
 	}
-	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: w.cfg.Name, Lifetime: 60_000})
+	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: w.cfg.Name, TTL: 60_000})
 	if token, _ := pki.ParseToken(text); !token.Witness {
 		t.Errorf("token that replaces the witness isn't marked as a witness token; error: %v", err)
 	}
@@ -152,7 +152,7 @@ func TestTokenForWitnessLeftOutOfRecovery(t *testing.T) {
 	h.start(0)
 
 	for name, want := range map[string]bool{witness: true, server: false} {
-		req := api.TokenRequest{Role: "member", Replace: name, Uses: 1, Lifetime: mail.DurationOf(time.Hour)}
+		req := api.TokenRequest{Role: "member", Replace: name, MaxUses: 1, TTL: mail.DurationOf(time.Hour)}
 		token, err := h.members[0].NewToken(h.ctx, req)
 		if got := boundary.IsWitnessToken(token); err != nil || got != want {
 			t.Errorf("the token for %s is for a witness: %t, %v; want %t", name, got, err, want)
