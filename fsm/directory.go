@@ -123,9 +123,8 @@ type AddressConflict struct {
 // AddressConflicts returns a conflict for each address that would belong to two
 // objects after applying c.
 //
-// One kind of sharing is allowed. A group that lists its own address as a
-// member may share that address with the mailbox that has it as its main
-// address. This is how ann@example.org can both keep her mail and forward it.
+// One kind of sharing is allowed. A group may have a mailbox's main address, in
+// which case it forwards that mailbox's mail.
 func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
 	claims := addressClaims{stored: t, superseded: supersededObjects(c), owners: map[string]command.ObjectName{}}
 
@@ -139,11 +138,7 @@ func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
 	}
 
 	for _, g := range c.Groups {
-		sharesWith := sharesWithNone
-		if g.IncludesSelf() {
-			sharesWith = ops.Mailbox
-		}
-		claims.add(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)
+		claims.add(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), ops.Mailbox)
 	}
 	return claims.conflicts
 }
@@ -160,8 +155,8 @@ const sharesWithNone ops.Object = ""
 
 // add assigns the address key to object, or records a conflict. sharesWith is
 // the one kind of object that may also have key as its main address: ops.Group
-// for a mailbox's main address, ops.Mailbox for a group that includes itself,
-// and otherwise sharesWithNone.
+// for a mailbox's main address, ops.Mailbox for a group, and sharesWithNone for
+// an alias.
 func (c *addressClaims) add(object command.ObjectName, key string, sharesWith ops.Object) {
 	if reason, found := c.findConflict(object, key, sharesWith); found {
 		c.conflicts = append(c.conflicts, AddressConflict{Object: object, Reason: reason})
@@ -193,8 +188,7 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 	}
 
 	if group, ok := c.stored.Group(key, 0 /* current version */); ok {
-		isShared := sharesWith == ops.Group && group.IncludesSelf()
-		if !isShared && !c.superseded[canonicalName(ops.Group, group.Address)] {
+		if sharesWith != ops.Group && !c.superseded[canonicalName(ops.Group, group.Address)] {
 			return group.Address + " is a group", true
 		}
 	}
