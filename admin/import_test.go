@@ -174,3 +174,15 @@ func TestListCanRemoveAddressesRestoredFromOldSettings(t *testing.T) {
 		t.Errorf("the directory still has %v and %v", doc.Mailboxes, doc.Groups)
 	}
 }
+
+func TestPruneKeepsANextHopListedWithoutItsDefaultPort(t *testing.T) {
+	c := newClient(t, admintest.New(t))
+	hop := api.NextHop{Address: "smtps://relay.test:465", Credential: "relay"}
+	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{NextHops: []api.NextHop{hop}})
+
+	hop.Address = "smtps://relay.test"
+	post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Prune: true, Document: api.Document{NextHops: []api.NextHop{hop}}})
+	if hops := get[api.List[api.NextHop]](t, c, "/v1/next-hops").Items; len(hops) != 1 {
+		t.Errorf("got next hops %v, want one", hops)
+	}
+}

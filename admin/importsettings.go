@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
@@ -83,7 +82,7 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 		}
 	}
 	for x := range v.NextHops() {
-		addIfSurplus(ops.NextHop, x.Address, strings.ToLower(x.Address), doc.NextHops != nil)
+		addIfSurplus(ops.NextHop, x.Address, x.Key(), doc.NextHops != nil)
 	}
 	for x := range v.Domains() {
 		addIfSurplus(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
@@ -103,7 +102,7 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 func objectKeys(doc api.Document) map[api.ObjectName]bool {
 	listed := map[api.ObjectName]bool{}
 	for _, x := range doc.NextHops {
-		listed[api.ObjectName{Kind: ops.NextHop, Name: strings.ToLower(x.Address)}] = true
+		listed[api.ObjectName{Kind: ops.NextHop, Name: x.Key()}] = true
 	}
 	for _, x := range doc.Domains {
 		listed[api.ObjectName{Kind: ops.Domain, Name: x.Key()}] = true
