@@ -62,6 +62,12 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 		c.before = old.Keys()
 	}
 	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
+	// Mail is delivered to the stored spelling, which may matter to the server.
+	// A command's argument only identifies the mailbox, but a file defines it.
+	if exists && d.isImport && old.Address != next.Address {
+		item.From += " address=" + old.Address
+		item.To += " address=" + next.Address
+	}
 	c.item = d.checkChange(item, exists, next.Validate(), next.Database)
 	if next.Validate() == nil { // otherwise checkChange has reported the error, and checkAddresses needs valid addresses
 		d.addressChanges = append(d.addressChanges, c)

@@ -186,3 +186,15 @@ func TestPruneKeepsANextHopListedWithoutItsDefaultPort(t *testing.T) {
 		t.Errorf("got next hops %v, want one", hops)
 	}
 }
+
+func TestOnlySourceCanCorrectTheCaseOfAnAddress(t *testing.T) {
+	b, c := newListedDomain(t)
+	importTable(t, c, "recipients", "Anna@x.test OK\n")
+	importTable(t, c, "recipients", "anna@x.test OK\n")
+	expectMailboxes(t, b, "anna@x.test", "anna@x.test")
+
+	other := tableImport("recipients", "ANNA@x.test OK\n")
+	other.Source = "hr"
+	post[api.Change](t, c, "/v1/import", nil, other)
+	expectMailboxes(t, b, "anna@x.test", "anna@x.test")
+}

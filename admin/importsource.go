@@ -174,6 +174,11 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 		return
 	}
 
+	// Sources that spell an address differently would take turns rewriting it.
+	if exists && hasOtherSource(old.Sources, source) {
+		mailbox.Address = old.Address
+	}
+
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
 	if changesDatabase && !d.force && hasOtherSource(old.Sources, source) {
 		var otherImports []string // left empty to name the administrator
