@@ -12,6 +12,7 @@ import (
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // A switchover is a planned activation of another copy of a database while the
@@ -72,6 +73,8 @@ const reportPollInterval = 20 * time.Millisecond
 //     service whose last report said that it takes part in switchovers.
 //   - The members haven't found the active copy healthy.
 //   - The switchover is forced and the service isn't working.
+//
+// Without them, a copy that may be empty can only be activated by force.
 func (c *call) prepareSwitchover(body any, u urgency) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation {
@@ -80,12 +83,11 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 	c.openView()
 	d, _ := c.view.Database(activate.Database)
 	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.view, d, activate.From)
-	if !isNeeded {
+	switch {
+	case u.isForced && (!isNeeded || !isReplicationWorking(d.ReplicationOf(activate.Copy), c.now)):
 		return nil
-	}
-
-	if u.isForced && !isReplicationWorking(d.ReplicationOf(activate.Copy), c.now) {
-		return nil
+	case !isNeeded:
+		return checkSeeded(c.view, d, activate.Copy)
 	}
 
 	const margin = 5 * time.Second // leave time to activate before the deadline that runPhase sets
@@ -101,6 +103,28 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 		return err
 	}
 	return c.runPhase(ops.Switchover, activate, finalSyncTimeout, u)
+}
+
+// checkSeeded returns an error if the named copy is passive and may lack whole
+// mailboxes, which resubmitting recent mail can't restore.
+func checkSeeded(v *tables.View, d tables.Database, copy string) error {
+	target := d.Copy(copy)
+	var reason string
+	switch {
+	case target == nil || copy == d.Active:
+		return nil
+	case d.ReplicationOf(copy).Unseeded:
+		reason = "its initial sync has not finished"
+	case failover.MayBeEmpty(v.Tables, d, *target):
+		reason = "its mail disk is missing, or its server has not reported since it came back"
+	default:
+		return nil
+	}
+
+	problem := api.Conflictf("users may find empty mailboxes on copy %s because %s; to activate it anyway, run: %s",
+		copy, reason, phrase.ShellCommand("mailraft database activate", d.Name, "--copy", copy, "--force"))
+	problem.Forceable = true
+	return problem
 }
 
 // runPhase asks the replication service to perform a phase, and waits up to

@@ -306,3 +306,20 @@ func TestHealthyPairSwitchesOverWithoutWarnings(t *testing.T) {
 		}
 	})
 }
+
+func TestUnseededCopyIsOnlyActivatedByForce(t *testing.T) {
+	for _, isActiveDead := range []bool{false, true} {
+		// Either condition rules out a final sync: a dead active copy, or a
+		// service that doesn't support switchovers.
+		b, c := newPair(t)
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: api.RunState{Damage: api.Emptied, SupportsSwitchover: isActiveDead}})
+		b.SetHealth("DB1", "a", !isActiveDead)
+
+		const path = "/v1/databases/DB1/activate"
+		err := c.Post(t.Context(), path, nil, api.ActivateRequest{Copy: "b"}, new(any))
+		if problem, ok := errors.AsType[*api.Problem](err); !ok || !problem.Forceable || rolesOf(t, c).Active != "a" {
+			t.Fatalf("got %v, want an error that requires force", err)
+		}
+		post[api.Activation](t, c, path, nil, api.ActivateRequest{Copy: "b", Force: true})
+	}
+}
