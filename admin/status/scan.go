@@ -269,7 +269,7 @@ func (q *queueScan) overdueDatabase(m *tables.Message) string {
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		isQueuedForDatabase := r.State == tables.Pending && r.Database != ""
+		isQueuedForDatabase := r.State == tables.Pending && r.Database != "" && !r.Unrouted
 		dueSince := max(r.NextAttempt, m.Accepted, q.quorumSince) // r.NextAttempt is the scheduled retry; delivery also requires a quorum
 		if isQueuedForDatabase && q.now.Sub(dueSince) >= maxOverdue {
 			return r.Database
