@@ -95,6 +95,7 @@ type facts struct {
 	day                        dayCount            // totals for the last 24 hours
 	suspensions                []tables.Suspension // queues suspended by an administrator
 	queuedByDatabase           map[string]int      // number of queued messages, by database name
+	hasRecentDelivery          map[string]bool     // by database name; true if it received mail within maxUnusable
 	shortfalls                 []shortfall         // mail that couldn't be restored after an activation
 	stuckDSNs                  stuckDSNs           // bounces and other DSNs that can't be sent
 	hasBounceRoute             bool                // DSNs can reach senders in other domains

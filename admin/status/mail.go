@@ -142,6 +142,9 @@ func (e *evaluator) evaluateDestinations() {
 			if e.serverFaultStopsDelivery(d) {
 				continue // the cause is already reported as a server problem
 			}
+			if e.mayStillReceiveMail(d) {
+				continue // left to evaluateSuspectedCopy and evaluateMemberDelivery
+			}
 			p.critical = true
 			p.stoppedDatabases = []string{d.Name}
 			p.stoppedSince = u.Since
@@ -153,6 +156,17 @@ func (e *evaluator) evaluateDestinations() {
 		}
 		e.add(p)
 	}
+}
+
+// mayStillReceiveMail reports whether there's evidence that d works, even though
+// the local member's attempts are failing. A member with little mail can spend
+// hours retrying a single broken mailbox.
+func (e *evaluator) mayStillReceiveMail(d *api.Database) bool {
+	s, isSuspected := e.LeaderView.Suspicions[d.Name]
+	if isSuspected {
+		return !s.SeveralMailboxes && !s.TestRejected
+	}
+	return e.hasRecentDelivery[d.Name]
 }
 
 // unusableKey returns the alert key for a member's failure to deliver to a

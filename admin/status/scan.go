@@ -229,6 +229,17 @@ func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 	return false
 }
 
+// recentlyDeliveredTo returns the set of databases that have received mail
+// within maxUnusable.
+func recentlyDeliveredTo(v *tables.View) map[string]bool {
+	since := v.Tables.Applied().Time.Add(-maxUnusable)
+	databases := map[string]bool{}
+	for d := range v.Databases() {
+		databases[d.Name] = hasDeliveries(v, d.Name, since)
+	}
+	return databases
+}
+
 func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
