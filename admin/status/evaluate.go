@@ -178,8 +178,8 @@ func evaluate(st *api.Status, f facts) {
 	}
 
 	// Add the answers about the mailbox servers: whether users can read their
-	// mail, and whether a failover would work. A doubtful failover only becomes
-	// a problem if there are no others, so it must be evaluated last.
+	// mail, and whether a failover would work. A doubtful failover usually only
+	// becomes a problem if there are no others, so it must be evaluated last.
 	e.answerForSites(&base)
 	e.evaluateFailoverReadiness(base.Failover)
 	e.writeResults(base)

@@ -349,3 +349,13 @@ func TestHiddenFindingsAffectAnswers(t *testing.T) {
 		t.Errorf("with both down: %+v", a)
 	}
 }
+
+func TestUnrelatedWarningDoesNotHideADrainedMember(t *testing.T) {
+	b := admintest.NewSite(t)
+	b.CAExpires = b.Now.Add(300 * 24 * time.Hour)
+	b.Must(command.KindDrain, command.Drain{Member: admintest.M2})
+
+	if reasons := strings.Join(currentStatus(t, b).Reasons, "\n"); !strings.Contains(reasons, "a failover would not work") {
+		t.Errorf("got reasons:\n%s", reasons)
+	}
+}
