@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
@@ -171,14 +172,48 @@ func (e *evaluator) isQueueSuspended(d *api.Database) bool {
 	return slices.ContainsFunc(e.suspensions, func(s tables.Suspension) bool { return s.Key.Covers(queue) })
 }
 
-// evaluateCopies reports copies that are dead or would be costly to fail over to.
+// evaluateCopies reports copies that are dead, may be dead, or would be costly
+// to fail over to.
 func (e *evaluator) evaluateCopies(d *api.Database) {
 	for _, c := range d.Copies {
 		e.evaluateFailoverCost(d, c)
 		if c.IsDead() && !e.isExplainedByServer(d, c) {
 			e.reportDeadCopy(d, c)
 		}
+		if e.isUnconfirmed(d, c) {
+			e.reportUnconfirmedCopy(d, c)
+		}
 	}
+}
+
+// maxUnconfirmed is how long a copy can go without a verdict, on top of
+// failover-after. The leader normally confirms a healthy copy every minute, but
+// the cluster can lose its quorum for ten minutes without recording it.
+const maxUnconfirmed = 15 * time.Minute
+
+// isUnconfirmed reports whether c is only recorded as healthy because the
+// members' votes on it are split, which leaves the last verdict in place.
+func (e *evaluator) isUnconfirmed(d *api.Database, c api.DatabaseCopy) bool {
+	if srv := e.findServer(d, c.Name); srv != nil && srv.isMemberDown {
+		return false // reported as a member that's down
+	}
+	return c.IsHealthy() && e.now.Sub(max(c.Health.LastHealthy, e.quorumSince)) > maxUnconfirmed+e.FailoverAfter
+}
+
+func (e *evaluator) reportUnconfirmedCopy(d *api.Database, c api.DatabaseCopy) {
+	effect := "would not fail over to it unless the active server's whole host died"
+	if c.Name == d.Active {
+		effect = "may not receive mail from all members"
+	}
+
+	key := fmt.Sprintf("database %s: the members disagree about the health of copy %s", d.Name, c.Name)
+	e.add(problem{
+		key:      key,
+		text:     fmt.Sprintf("%s; no majority has found it healthy for %s", key, e.formatAge(c.Health.LastHealthy)),
+		headline: fmt.Sprintf("Not all members can reach copy %s on %s, so %s %s.", c.Name, hostOrMaildir(c), d.Name, effect),
+		fixes: []fix{advise("Find the members that cannot reach "+c.Addr+" in their logs", "journalctl -u mailraft -g responding").
+			withEffect("A firewall rule may be blocking them.")},
+	})
 }
 
 // evaluateFailoverCost reports a passive copy whose data-through time is

@@ -92,6 +92,7 @@ type facts struct {
 	// of some mail, so the cluster is waiting for them to rejoin.
 	awaitedMembers []string
 
+	quorumSince                mail.Time           // end of a recent loss of quorum; zero if there was none
 	day                        dayCount            // totals for the last 24 hours
 	suspensions                []tables.Suspension // queues suspended by an administrator
 	queuedByDatabase           map[string]int      // number of queued messages, by database name

@@ -102,6 +102,8 @@ func TestRejectedFailoverMailIsReportedAfterExpiryUntilDismissed(t *testing.T) {
 	b.Must(command.KindExpire, command.Limit{Rows: 64})
 	b.ReportServer("a", admintest.HealthyServer())
 	b.ReportServer("b", admintest.HealthyServer())
+	b.SetHealth("DB1", "a", true)
+	b.SetHealth("DB1", "b", true)
 	expectShortfall(t, b, "is no longer in the Safety Net", "mailraft resubmit cancel 1")
 
 	b.Must(command.KindRequestChange, command.RequestChange{Op: ops.Cancel, Request: 1, Dismiss: true})

@@ -324,6 +324,8 @@ func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 	case e.Boundary.Tolerance == 0: // no more members can fail, and the active server's member would fail with it
 		return answerNo(unknownStartTime,
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
+	case e.isUnconfirmed(s.Database, passive.copyStatus):
+		return answerPartly("only if the whole host fails", unknownStartTime, "Not all members can reach Dovecot on "+passive.Name+".")
 	case passive.Silent:
 		return answerUnknown(passive.Name + " is not reporting.")
 	// Users are moved to an impaired server if the active server crashes. If it

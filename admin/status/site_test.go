@@ -359,3 +359,25 @@ func TestUnrelatedWarningDoesNotHideADrainedMember(t *testing.T) {
 		t.Errorf("got reasons:\n%s", reasons)
 	}
 }
+
+// If the votes on a copy are split, the leader stops confirming its health.
+func TestSplitVoteOnThePassiveCopy(t *testing.T) {
+	b := admintest.NewSite(t)
+	check := func(when, health, failover string) {
+		t.Helper()
+		b.SetHealth("DB1", "a", true)
+		b.ReportReplication(command.DatabaseChange{})
+		reportFindings("a")(b)
+		reportFindings("b")(b)
+		if st := currentStatus(t, b); st.Health != health || st.Answers.Failover.Short != failover {
+			t.Errorf("%s: got %s and %q, want %s and %q: %q", when, st.Health, st.Answers.Failover.Short, health, failover, st.Reasons)
+		}
+	}
+
+	b.Pass(5 * time.Minute)
+	check("after a short while", "healthy", "Yes, to m2")
+	b.Pass(time.Hour)
+	check("after an hour", "degraded", "Yes, but only if the whole host fails")
+	b.SetHealth("DB1", "b", true)
+	check("once the members agree", "healthy", "Yes, to m2")
+}

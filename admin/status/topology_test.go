@@ -201,6 +201,7 @@ func TestStatusDescribesTopology(t *testing.T) {
 			reportWitnessSpace(b, 48)
 			b.SetHealth("DB1", "a", true)
 			b.Pass(24 * time.Hour)
+			b.SetHealth("DB1", "a", true)
 			b.Member.ContentBytes += b.Member.ContentBytes / 2
 		},
 		lacks: "has space for",
