@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
 )
 
 func TestActionsAreSentWithNameAndReason(t *testing.T) {
@@ -165,5 +166,26 @@ func TestResubmitADatabaseForAPeriod(t *testing.T) {
 	want := regexp.MustCompile(`"database":"DB1","start":"[^"]*2h[^"]*","end":"[^"]*1h`)
 	if got := c.member.takeChanges(); len(got) != 1 || !want.MatchString(got[0]) {
 		t.Errorf("changes: %q, want %s", got, want)
+	}
+}
+
+// Deleted mail stays in the Expunged folder, where the duplicate check finds it.
+func TestHelpdeskShortcutRestoresDeletedMail(t *testing.T) {
+	member := newFakeMember()
+	member.role = string(tables.RoleHelpdesk)
+	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}})
+
+	_, overview := c.get(c.base + "/")
+	shortcut, err := url.Parse(regexp.MustCompile(`/requests/new[^"]*`).FindString(overview))
+	if err != nil {
+		t.Fatal(err)
+	}
+	dialog := c.base + "/requests/new?recipient=anna@example.test&"
+	_, page := c.get(dialog + shortcut.RawQuery)
+	if !strings.Contains(page, `<option value="true" selected>`) || !strings.Contains(page, "will appear twice") {
+		t.Errorf("the shortcut should allow duplicates, and say so:\n%s", page)
+	}
+	if _, page := c.get(dialog); !strings.Contains(page, "Deleted mail will not come back") {
+		t.Errorf("the dialog doesn't say that deleted mail is skipped by default:\n%s", page)
 	}
 }

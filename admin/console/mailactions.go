@@ -275,9 +275,9 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	a.skipDryRun = true
 	a.Fields = append(a.Fields, field{
 		Name:    "allow_duplicates",
-		Label:   "If a message is already in the mailbox (including Trash)",
+		Label:   "If the user still has a message, or deleted it recently",
 		Value:   r.FormValue("allow_duplicates"),
-		Options: []option{{"", "skip it"}, {"true", "deliver a duplicate"}},
+		Options: []option{{"", "skip it"}, {"true", "deliver it again (restores deleted mail)"}},
 	})
 	req.AllowDuplicates = r.FormValue("allow_duplicates") == "true"
 	if req.AllowDuplicates {
@@ -304,10 +304,24 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
 		deliveries := countDeliveries(p.Total.Sent)
-		a.Steps = []string{fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration))}
+		a.Steps = []string{
+			fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration)),
+			describeDuplicateChoice(req.AllowDuplicates),
+		}
 		a.Button = "Resubmit " + deliveries
 	}
 	return err
+}
+
+// describeDuplicateChoice returns the drawback of allowing or skipping
+// duplicates. Skipping isn't harmless, because the check also finds deleted
+// mail in a folder that the user can't see.
+func describeDuplicateChoice(allowDuplicates bool) string {
+	if allowDuplicates {
+		return "Any of these messages that the user still has will appear twice."
+	}
+	return "Deleted mail will not come back if it is still in Trash or the hidden " + mail.ExpungedFolder + " folder. " +
+		"To restore it, choose “deliver it again”."
 }
 
 // planRequestChange plans suspending, resuming or canceling a resubmit request.
