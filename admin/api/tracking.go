@@ -13,21 +13,21 @@ import (
 // Members keep tracking records for longer than the messages themselves, and
 // also keep them for rejected mail.
 
-// ForRecipient narrows m to the first recipient that matches the search filter
-// in q, so that search results show that recipient's outcome instead of the
-// whole message's. If the recipient is no longer pending, the message is shown
-// as finished even if other recipients are still queued, and its Reason is the
-// recipient's last reply, or empty if delivery succeeded. If q doesn't match
-// any recipient, m is returned unchanged.
+// ForRecipient narrows m to the recipient that matches the search filter in q,
+// so that search results show that recipient's outcome instead of the whole
+// message's. If several match, it uses the [WorstRecipient]. If the recipient is
+// no longer pending, the message is shown as finished even if other recipients
+// are still queued, and its LastError is the recipient's last reply, or empty if
+// delivery succeeded. If q doesn't match any recipient, m is returned unchanged.
 func (m Message) ForRecipient(q url.Values) Message {
-	i := m.Detail.findRecipient(cmp.Or(q.Get("recipient"), q.Get("address"), q.Get("search")))
-	if i < 0 {
+	matches := m.Detail.findRecipients(cmp.Or(q.Get("recipient"), q.Get("address"), q.Get("search")))
+	if len(matches) == 0 {
 		return m
 	}
 
+	r := WorstRecipient(matches)
 	detail := *m.Detail
-	detail.Recipients = detail.Recipients[i : i+1]
-	r := detail.Recipients[0]
+	detail.Recipients = []Recipient{r}
 	m.Detail = &detail
 	m.FirstRecipient = r.Address
 	if r.State == StatePending {
@@ -44,11 +44,33 @@ func (m Message) ForRecipient(q url.Values) Message {
 	return m
 }
 
-// findRecipient returns the index of the first recipient that matches one of
-// the space-separated search terms in words. A subaddress such as
-// anna+shop@example.org also matches by its base address, anna@example.org. It
-// returns -1 if there's no match or d is nil.
-func (d *MessageDetail) findRecipient(words string) int {
+// WorstRecipient returns the first recipient with the worst result, so that a
+// one-line summary doesn't hide a failure. recipients must not be empty.
+func WorstRecipient(recipients []Recipient) Recipient {
+	return slices.MaxFunc(recipients, func(a, b Recipient) int { return cmp.Compare(a.severity(), b.severity()) })
+}
+
+// severity ranks r's result. Higher is worse.
+func (r Recipient) severity() int {
+	switch r.State {
+	case StateDelivered, StateRelayed:
+		if r.ResubmitState == "" || r.ResubmitState == StateDelivered {
+			return 0
+		}
+		return 1
+	case StateRedirected:
+		return 1
+	case StatePending:
+		return 2
+	}
+	return 3
+}
+
+// findRecipients returns the recipients that match any of the space-separated
+// search terms in words, possibly more than once. A subaddress such as
+// anna+shop@example.org also matches by its base address, anna@example.org. d
+// may be nil.
+func (d *MessageDetail) findRecipients(words string) (matches []Recipient) {
 	for word := range strings.FieldsSeq(words) {
 		if !IsAddress(word) {
 			word = "*" + word + "*"
@@ -57,14 +79,13 @@ func (d *MessageDetail) findRecipient(words string) int {
 		if d == nil || err != nil {
 			continue
 		}
-		isNamed := func(r Recipient) bool {
-			return pattern.MatchString(r.Address) || slices.ContainsFunc(r.BaseAddresses, pattern.MatchString)
-		}
-		if i := slices.IndexFunc(d.Recipients, isNamed); i >= 0 {
-			return i
+		for _, r := range d.Recipients {
+			if pattern.MatchString(r.Address) || slices.ContainsFunc(r.BaseAddresses, pattern.MatchString) {
+				matches = append(matches, r)
+			}
 		}
 	}
-	return -1
+	return matches
 }
 
 // Tracked is the response to GET /v1/tracking.

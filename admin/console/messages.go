@@ -221,6 +221,10 @@ func describeMessage(snap snapshot, m *api.Message) messageLine {
 		l.Mark, l.Word = markNo, "Not delivered"
 	case hasRecipient(m, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Deleted"
+	// A search can narrow a message to a redirected recipient, whose entry
+	// doesn't say whether the new one received it.
+	case hasRecipient(m, api.StateRedirected) && len(m.Detail.Recipients) == 1:
+		l.Mark, l.Word = markNone, "Redirected"
 	case hasResubmit(m, api.StatePending):
 		l.Mark, l.Word = markAgain, "Resubmitting"
 	case hasRecipient(m, api.StateResubmitFailed),

@@ -65,3 +65,27 @@ func TestReplyGroupMatchesItsReplies(t *testing.T) {
 		}
 	}
 }
+
+func TestSearchResultShowsTheWorstMatchingRecipient(t *testing.T) {
+	c := startConsole(t)
+	m := newMessage()
+	m.Detail.Recipients = []api.Recipient{
+		{Address: "johanna@example.test", State: api.StateDelivered},
+		{Address: "bob@example.test", State: api.StateRedirected},
+		{Address: "anna@example.test", State: api.StatePending},
+		{Address: "cy@example.test", State: api.StateFailed},
+	}
+	c.member.set("GET /v1/tracking", api.Tracked{Items: []api.Message{m}})
+
+	for query, want := range map[string]string{
+		"johanna":          "Delivered",
+		"anna":             "Deferred",
+		"@example.test":    "Not delivered",
+		"johanna+cy":       "Not delivered",
+		"bob@example.test": "Redirected",
+	} {
+		if _, page := c.get(c.base + "/messages?q=" + query); !strings.Contains(page, "</svg> "+want+"</span>") {
+			t.Errorf("%s: the row doesn't say %q", query, want)
+		}
+	}
+}

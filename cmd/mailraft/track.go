@@ -109,7 +109,7 @@ func searchTracking(s *session, q url.Values) error {
 }
 
 // trackingRow summarizes m. If it has several recipients, the row shows the one
-// that q searched for, or else the first.
+// that q searched for, or else the one with the worst result.
 func trackingRow(m api.Message, q url.Values) cells {
 	others := len(m.Detail.Recipients) - 1
 	// If q names a recipient, this drops all the others.
@@ -119,7 +119,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 		return cells{m.Accepted, m.ID, m.Detail.Client, senderText(m.Sender), "-", m.State, subject}
 	}
 
-	r := m.Detail.Recipients[0]
+	r := api.WorstRecipient(m.Detail.Recipients)
 	at := m.Accepted
 	recipient := truncateText(orDash(r.Address), 40)
 	result := string(r.State)
