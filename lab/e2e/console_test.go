@@ -433,8 +433,10 @@ func (v *visitor) watchFrozenMembers() {
 	}
 	signal(syscall.SIGSTOP)
 	v.awaitText("[data-offline] [data-lost]", "No updates")
+	v.eventually("the tab shows the outage", func() error { return v.check(`document.title.includes("out of date")`) })
 	signal(syscall.SIGCONT)
 	v.awaitText("body:not([data-offline]) #headline", "Mail is flowing")
+	v.eventually("the tab shows the recovery", func() error { return v.check(`document.title.includes("Mail is flowing")`) })
 }
 
 // watchMailboxServers keeps the overview open while database copies fail.

@@ -48,7 +48,8 @@ const parse = html => new DOMParser().parseFromString(`<body>${html}`, "text/htm
 // showTab copies the headline to the tab's title and icon, so that an outage is
 // visible from other tabs.
 function showTab() {
-  const headline = document.getElementById("headline"), mark = headline?.querySelector("svg");
+  const headline = document.querySelector("[data-offline] .headline.lost") ?? document.getElementById("headline");
+  const mark = headline?.querySelector("svg");
   if (!mark) return;
   const icon = mark.cloneNode(true);
   icon.setAttribute("xmlns", "http://www.w3.org/2000/svg");
@@ -66,10 +67,10 @@ function showTab() {
 
 // markOffline flags the page as stale. An empty reason clears the flag.
 function markOffline(reason) {
-  if (!reason) return body.removeAttribute("data-offline");
-  body.setAttribute("data-offline", "");
+  body.toggleAttribute("data-offline", Boolean(reason));
   const text = document.querySelector("[data-lost]");
-  if (text) text.textContent = reason;
+  if (text && reason) text.textContent = reason;
+  showTab();
 }
 
 // expectNews flags the page as stale if the next event is late, for example because
