@@ -178,3 +178,21 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestForwardingIsNotDroppedSilently(t *testing.T) {
+	for file, isSkipped := range map[string]bool{
+		"mail,ForwardingAddress|a@x,x/Users/Bob Berg":        true,
+		"mail,forward|a,b":                                   true,
+		"mail,aliases,ExternalEmailAddress|a@x,a@y,SMTP:a@y": true,
+		"mail,RecipientType|a@x,MailUser":                    true,
+		"mail,DeliverToMailboxAndForward|a@x,True":           false,
+		"mail,forward|a@x,No":                                false,
+		"mail,forward|a@x,A@x":                               false,
+		"mail,forward|a@x,":                                  false,
+	} {
+		f := Parse([]byte(strings.ReplaceAll(file, "|", "\n")), Options{Format: CSV, Domain: "x", Skip: true})
+		if (len(f.Skipped) > 0) != isSkipped || (len(f.Document.Mailboxes) == 0) != isSkipped {
+			t.Errorf("%s: got %s", file, describe(f))
+		}
+	}
+}

@@ -16,22 +16,29 @@ import (
 //
 //   - An unknown column that contains an address produces a warning. If the
 //     column's name suggests that it affects routing, the row is unsupported.
+//   - A column for a forwarding destination makes the row unsupported even if
+//     its value isn't an address. Exchange writes "example.org/Users/Bob Berg".
 //   - A group with sender restrictions is unsupported. mailraft expands groups
 //     itself, so no other server would get to check the sender.
 //   - A list, alias or contact is never imported as a mailbox.
 
 // These patterns classify unrecognized columns by their lowercase names, except
-// for nonMailboxClass.
+// for nonMailboxClass and noForwarding.
 var (
 	// routingColumn matches columns that may affect where mail goes, such as
 	// ForwardingSmtpAddress or targetAddress.
 	routingColumn = regexp.MustCompile(`forward|target|external|rout|drop|redirect|member|alias|recipient|deliver`)
+	// forwardColumn matches the routing columns that name a forwarding
+	// destination, but not options such as DeliverToMailboxAndForward.
+	forwardColumn = regexp.MustCompile(`^forward(s|ing)?$|(forward|external|target).*address(es)?$|forward.?to$`)
+	// noForwarding matches the placeholders for an empty forwardColumn.
+	noForwarding = regexp.MustCompile(`(?i)^(false|no|none|null|n/a|0|-)$`)
 	// loginColumn matches login names, such as userPrincipalName. They look
 	// like addresses, but are safe to ignore without a warning.
 	loginColumn = regexp.MustCompile(`principal|liveid`)
 	// nonMailboxClass matches recipient types (record.class) that aren't
 	// mailboxes, such as MailContact.
-	nonMailboxClass = regexp.MustCompile(`group|list|alias|contact`)
+	nonMailboxClass = regexp.MustCompile(`group|list|alias|contact|mailuser`)
 	// restrictionColumn matches columns that limit who can send to a group,
 	// such as Exchange's RequireSenderAuthenticationEnabled or Active
 	// Directory's authOrig.
@@ -50,6 +57,10 @@ type record struct {
 // checkRecord applies the rules at the top of this file and reports whether x
 // can be imported. It records any warnings and unsupported features.
 func (r *reader) checkRecord(x record) bool {
+	if len(x.addresses) == 0 {
+		return false
+	}
+
 	name := strings.Join(x.addresses, ", ")
 	for _, field := range slices.Sorted(maps.Keys(x.others)) {
 		for _, value := range x.others[field] {
@@ -64,6 +75,9 @@ func (r *reader) checkRecord(x record) bool {
 			case isOtherAddress && routingColumn.MatchString(field):
 				r.unsupported("%s has %s in unrecognized field %s", name, address, field)
 				return false
+			case forwardColumn.MatchString(field) && !noForwarding.MatchString(value) && !strings.EqualFold(address, x.addresses[0]):
+				r.unsupported("%s has forwarding in unrecognized field %s", name, field)
+				return false
 			case isOtherAddress && !loginColumn.MatchString(field):
 				r.warn("%s in %s is ignored", address, field)
 			}
@@ -75,7 +89,7 @@ func (r *reader) checkRecord(x record) bool {
 		return false
 	}
 
-	return len(x.addresses) > 0
+	return true
 }
 
 // addForwarding adds a record that has targets. Its other addresses forward to
