@@ -99,6 +99,14 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 		return
 	}
 
+	// With Options.Domain, each word of a display name would become an address.
+	for _, column := range []string{"aliases", "members"} {
+		if hasDisplayName(cells[column]) {
+			r.fail("%s seems to have a display name in its %s; list only the addresses, separated by commas", address, column)
+			return
+		}
+	}
+
 	// Exchange lists addresses of all types here, as in "SMTP:anna@example.org
 	// X500:/o=First Organization/cn=anna". Drop the words without an "@", which
 	// are fragments of the non-SMTP ones.
@@ -146,6 +154,19 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 // semicolons or "|".
 func splitCell(text string) []string {
 	return strings.FieldsFunc(text, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;|", c) })
+}
+
+// hasDisplayName reports whether a list has an entry such as "Anna Berg" or
+// "Anna <anna@example.org>". We can't tell the first from two usernames, so only
+// full addresses may be separated by just a space.
+func hasDisplayName(cell string) bool {
+	isBareName := func(word string) bool { return trimProxy(word) != "" && !strings.Contains(word, "@") }
+	for entry := range strings.FieldsFuncSeq(cell, func(c rune) bool { return strings.ContainsRune("\r\n,;|", c) }) {
+		if words := strings.Fields(entry); len(words) > 1 && slices.ContainsFunc(words, isBareName) {
+			return true
+		}
+	}
+	return false
 }
 
 // parseHeader returns the index of each known column in row. If a column

@@ -196,3 +196,21 @@ func TestForwardingIsNotDroppedSilently(t *testing.T) {
 		}
 	}
 }
+
+func TestDisplayNamesInCSVDoNotBecomeAddresses(t *testing.T) {
+	for cell, isValid := range map[string]bool{
+		"Anna Berg <a@x>; Paul <p@x>": false,
+		"a@x (Anna)":                  false,
+		"Anna Berg; Paul Martin":      false,
+		"anna; paul":                  true,
+		"<a@x>; <p@x>":                true,
+		"a@x p@x":                     true,
+	} {
+		for _, column := range []string{"aliases", "members"} {
+			f := Parse([]byte("mail,"+column+"\ng@x,"+cell), Options{Format: CSV, Domain: "x"})
+			if (len(f.Problems) == 0) != isValid {
+				t.Errorf("%s %q: got %s", column, cell, describe(f))
+			}
+		}
+	}
+}
