@@ -50,6 +50,9 @@ type queueLine struct {
 	Share                  float64 // length as a fraction of the longest queue's
 	Link                   string  // URL of the queue's message list
 	Retry, Suspend, Resume string  // action URLs
+	// Held is set if delivery is suspended, whether for this queue itself or by
+	// a wider suspension.
+	Held bool
 }
 
 // groupLine is the table row for one group of queued messages.
@@ -93,8 +96,15 @@ func (r *pageRequest) loadQueues() (view, error) {
 // describeQueues builds the table rows for the default view, by destination.
 func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 	most := 1
+	var suspended []mail.QueueKey
 	for _, q := range queues {
 		most = max(most, q.Messages)
+		switch {
+		case q.Suspended && q.Name == api.AllQueues:
+			suspended = append(suspended, mail.EveryQueue)
+		case q.Suspended:
+			suspended = append(suspended, mail.QueueKey(q.Name))
+		}
 	}
 
 	for _, q := range queues {
@@ -121,6 +131,7 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 				l.Since = snap.Age(u.Since)
 			}
 		}
+		l.Held = slices.ContainsFunc(suspended, func(k mail.QueueKey) bool { return k.Covers(queue) })
 		l.Next = describeNextAttempt(snap, &l)
 
 		allDeferred := q.Deferred > 0 && q.Deferred >= q.Recipients
@@ -129,7 +140,7 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 			l.Mark = markNone
 		case l.Since != nil:
 			l.Mark = markNo
-		case q.Suspended, allDeferred:
+		case l.Held, allDeferred:
 			l.Mark = markWarn
 		case queue.Kind() == mail.QueueResubmit:
 			l.Mark = markAgain
@@ -144,7 +155,7 @@ func describeNextAttempt(snap snapshot, l *queueLine) string {
 	switch {
 	case snap.Stopped || l.Messages == 0:
 		return "–"
-	case l.Suspended:
+	case l.Held:
 		return "when resumed"
 	case l.Switchover != 0:
 		return "after the switchover"
