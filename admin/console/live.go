@@ -67,6 +67,7 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Accel-Buffering", "no") // stop nginx from buffering events
 	stream := http.NewResponseController(w)
 
+	loadPage = cacheNotFound(loadPage)
 	sentByID := map[string]string{}
 	for {
 		v, err := request.sendRegions(w, loadPage, sentByID)
@@ -79,6 +80,23 @@ func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 		if !await.Sleep(r.Context(), max(v.Interval, liveInterval)) {
 			return
 		}
+	}
+}
+
+// cacheNotFound returns a loader that calls load until it fails with a 404, and
+// then keeps returning that error. Otherwise, the page for an unknown message
+// would search every member's tracking records once a second.
+func cacheNotFound(load loader) loader {
+	var notFound error
+	return func(r *pageRequest) (view, error) {
+		if notFound != nil {
+			return view{}, notFound
+		}
+		v, err := load(r)
+		if errorStatus(err) == http.StatusNotFound {
+			notFound = err
+		}
+		return v, err
 	}
 }
 

@@ -1,10 +1,13 @@
 package console
 
 import (
+	"bufio"
+	"regexp"
 	"strings"
 	"testing"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 func TestOnlyCompleteSearchReportsNoMatches(t *testing.T) {
@@ -87,5 +90,27 @@ func TestSearchResultShowsTheWorstMatchingRecipient(t *testing.T) {
 		if _, page := c.get(c.base + "/messages?q=" + query); !strings.Contains(page, "</svg> "+want+"</span>") {
 			t.Errorf("%s: the row doesn't say %q", query, want)
 		}
+	}
+}
+
+func TestPageOfAnUnknownMessageStopsSearching(t *testing.T) {
+	t.Parallel()
+	c := startConsole(t)
+	unknown := mail.NewID(now, 8, 0)
+	_, page := c.get(c.base + "/messages/" + unknown.String())
+	r, err := c.browser.Get(c.host + regexp.MustCompile(`data-live-url="([^"]+)"`).FindStringSubmatch(page)[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Body.Close()
+
+	updates := 0
+	for lines := bufio.NewScanner(r.Body); updates < 2 && lines.Scan(); {
+		if lines.Text() == "event: lost" {
+			updates++
+		}
+	}
+	if n := c.member.countRequests("/v1/tracking"); n != 2 {
+		t.Errorf("got %d searches, want one for the page and one for its event stream", n)
 	}
 }
