@@ -76,7 +76,7 @@ func socketPath(flag string) string {
 		return path
 	}
 	path = defaultSocket
-	if cfg, err := config.Load(cmp.Or(os.Getenv("MAILRAFT_CONFIG"), config.DefaultPath)); err == nil {
+	if cfg, err := loadConfigOrSaved(cmp.Or(os.Getenv("MAILRAFT_CONFIG"), config.DefaultPath)); err == nil {
 		path = cfg.Socket
 	}
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrPermission) {

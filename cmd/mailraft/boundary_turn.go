@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io/fs"
 	"slices"
 	"time"
 
@@ -22,7 +24,15 @@ func boundaryAwaitTurnCommand() *cli.Command {
 			"Members take turns, so you can run this on all of them at once. If the others cannot accept mail without this member, it takes its turn after ten minutes anyway. If there is no quorum, it does not wait for a turn.\n"+
 			"It does not force a turn if another member fails during the wait, or failed in the last day and is still down. If the others still need this member after 20 minutes, it exits with status 1. In that case, do not restart this member.\n"+
 			example("mailraft boundary await-turn && systemctl restart mailraft"),
-		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
+		noArguments, awaitMemberTurn))
+}
+
+func awaitMemberTurn(s *session) error {
+	// If every host asked the same remote member, they'd all restart in its turn.
+	if !s.client.IsLocal() && !s.IsSet("addr") {
+		return usageError("$MAILRAFT_ADDR may refer to another member; unset it, or name the member to restart with --addr")
+	}
+	return awaitTurn(s.ctx, s.fetchStatus)
 }
 
 // Cluster time is divided into turns. They're assigned round-robin in member ID
@@ -58,7 +68,8 @@ var errNoTurn = errors.New(
 //     the remaining members should stay on the old one. It keeps waiting, and
 //     returns errNoTurn after maxTurnWait.
 //   - If it never sees a quorum, there's no mail flow to protect, so it returns
-//     nil after noQuorumTimeout.
+//     nil after noQuorumTimeout. That includes a member that doesn't respond,
+//     since a restart may be what it needs, unless we have the wrong socket.
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, maxTurnWait, errNoTurn)
 	defer cancel()
@@ -87,6 +98,10 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 		}
 
 		if peakReady == noQuorumSeen && waited > noQuorumTimeout {
+			if errors.Is(err, fs.ErrNotExist) && serviceState() == "active" {
+				return configurationError(fmt.Errorf("do not restart this member now: it is running, but its socket was not found; "+
+					"specify --socket or set MAILRAFT_CONFIG (%v)", err))
+			}
 			return nil // without a quorum, there's no mail flow to interrupt
 		}
 		if !await.Sleep(ctx, turnPollInterval) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -211,6 +213,26 @@ func TestAwaitTurnFailsWithoutAccess(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			if awaitTurn(t.Context(), func(context.Context) (api.Status, error) { return api.Status{}, denied }) == nil {
 				t.Errorf("restart was allowed despite the error %v", denied)
+			}
+		})
+	}
+}
+
+func TestAwaitTurnFailsWithTheWrongSocket(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	if err := os.WriteFile(filepath.Join(dir, "systemctl"), []byte("#!/bin/sh\necho $STATE\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	member := &session{client: api.NewClient(filepath.Join(dir, "none"))}
+
+	for state, mayRestart := range map[string]bool{"active": false, "activating": true, "failed": true} {
+		t.Setenv("STATE", state)
+		_, unreachable := member.fetchStatus(t.Context())
+		synctest.Test(t, func(t *testing.T) {
+			err := awaitTurn(t.Context(), func(context.Context) (api.Status, error) { return api.Status{}, unreachable })
+			if (err == nil) != mayRestart {
+				t.Errorf("service is %s: got error %v", state, err)
 			}
 		})
 	}

@@ -30,7 +30,12 @@ func serveCommand() *cli.Command {
 // would be worse, because the cluster needs this member's Raft vote and the
 // messages it stores. The running member reports the invalid file as a fault.
 func (s *session) loadMember() (config.Config, error) {
-	path := s.String("config")
+	return loadConfigOrSaved(s.String("config"))
+}
+
+// loadConfigOrSaved loads the configuration file at path or, if it's invalid,
+// the last valid version.
+func loadConfigOrSaved(path string) (config.Config, error) {
 	cfg, err := config.Load(path)
 	if err == nil {
 		return cfg, nil

@@ -127,8 +127,15 @@ func (s *session) startCommand() string {
 
 // isServiceRunning reports whether the systemd service is running or starting.
 func isServiceRunning() bool {
+	state := serviceState()
+	return state == "active" || state == "activating"
+}
+
+// serviceState returns the systemd service's state, or "" if it's unknown. A
+// service that keeps crashing at startup is "activating".
+func serviceState() string {
 	state, _ := exec.Command("systemctl", "is-active", config.ServiceName).Output() // the exit status is nonzero unless it's active
-	return strings.HasPrefix(string(state), "activ")                                // "active" or "activating"
+	return strings.TrimSpace(string(state))
 }
 
 // prepareDataDir creates dir if necessary and makes the service user its owner,
