@@ -60,10 +60,13 @@ func newBoundary() (*testBoundary, func() error, error) {
 
 // readInventory simulates copy a as a Maildir in which cy has deleted all mail
 // and every other mailbox is empty. The other copies, which use IMAP, are
-// unreachable.
+// unreachable, and so is cy's mailbox at the address maildir:/srv/damaged.
 func (b *testBoundary) readInventory(_ context.Context, c tables.Copy, mailbox string, _ mail.Time) (map[mail.ID]string, error) {
 	if c.Name != "a" {
 		return nil, errors.New("connection refused")
+	}
+	if c.Addr == "maildir:/srv/damaged" && mailbox == "cy@example.test" {
+		return nil, errors.New("permission denied")
 	}
 	v := b.f.View()
 	defer v.Close()

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"mailraft/admin/api"
@@ -39,6 +40,7 @@ type verifySummary struct {
 	remaining                  int
 	present, deleted, notFound int       // message counts; deleted means found only in mail.ExpungedFolder
 	firstMissing, lastMissing  mail.Time // earliest and latest delivery times of the missing messages
+	incomplete                 []string  // mailboxes with missing messages
 }
 
 func (v *verifySummary) add(c api.MailboxCheck) {
@@ -49,6 +51,9 @@ func (v *verifySummary) add(c api.MailboxCheck) {
 	v.notFound += len(c.NotFound)
 	if c.Error != "" {
 		v.unreadable++
+	}
+	if len(c.NotFound) > 0 {
+		v.incomplete = append(v.incomplete, c.Mailbox)
 	}
 	for _, m := range c.NotFound {
 		v.firstMissing = min(cmp.Or(v.firstMissing, m.Delivered), m.Delivered)
@@ -161,20 +166,33 @@ func printVerifySummary(w screen, v verifySummary, database, copy string) {
 	}
 }
 
-// restoreMail creates a resubmit request covering the missing messages'
-// delivery times. The request checks the mailboxes again, so it only sends
-// what's still missing.
+// mailboxesPerRequest is the most recipients that a resubmit request can list.
+const mailboxesPerRequest = 1000
+
+// restoreMail creates resubmit requests covering the missing messages' delivery
+// times. A request checks the mailboxes again, so it only sends what's still
+// missing.
 func restoreMail(s *session, w screen, v verifySummary) error {
-	req := api.CreateResubmitRequest{Database: s.argument}
-	if s.IsSet("recipient") {
-		req.Recipients = []string{s.String("recipient")}
+	batches := [][]string{nil} // one request, for every mailbox
+	switch {
+	case s.IsSet("recipient"):
+		batches = [][]string{{s.String("recipient")}}
+	case v.unreadable > 0:
+		// Leave out the unreadable mailboxes. The request would eventually send
+		// their mail unchecked, and duplicate it.
+		batches = slices.Collect(slices.Chunk(v.incomplete, mailboxesPerRequest))
 	}
-	req.Start = api.MomentAt(v.firstMissing)
-	req.End = api.MomentAt(v.lastMissing + 1) // End is exclusive
-	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &req)
-	if err == nil {
+
+	for _, recipients := range batches {
+		req := api.CreateResubmitRequest{Database: s.argument, Recipients: recipients}
+		req.Start = api.MomentAt(v.firstMissing)
+		req.End = api.MomentAt(v.lastMissing + 1) // End is exclusive
+		added, err := post[api.AddedRequest](s, "/v1/requests", nil, &req)
+		if err != nil {
+			return err
+		}
 		s.printWarnings(added.Warnings...)
 		printRequestAdded(w, added.ID)
 	}
-	return err
+	return nil
 }
