@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -216,6 +217,10 @@ func mailboxKind() objectKind[api.Mailbox] {
 		},
 		put: func(s *session, req *api.DirectoryRequest, m api.Mailbox) error {
 			m.Address = cmp.Or(m.Address, s.argument)
+			if directory.AddressKey(m.Address) != directory.AddressKey(s.argument) {
+				return usageError("%s is an alias; to change its mailbox, specify %s", s.argument, m.Address)
+			}
+
 			setFromFlag(s, "database", &m.Database)
 			m.Aliases = editAddresses(s, m.Aliases, "alias")
 			req.Mailboxes = []api.Mailbox{m}
