@@ -196,6 +196,11 @@ func setCopy(s *session) error {
 		return err
 	}
 	name := s.Args().Get(1)
+	if name == d.Item.Active && s.IsSet("data-through") {
+		return usageError("--data-through has no effect on the active copy; if it is missing mail, run: %s",
+			phrase.ShellCommand("mailraft database activate", d.Item.Name, "--copy", name, "--data-through", s.String("data-through")))
+	}
+
 	c := d.Item.LookupCopy(name).Copy
 	c.Name = name // LookupCopy returns a zero value for an unknown name, which we leave for the member to reject
 	// Zero keeps the stored time, unless the address changes. Sending back the
