@@ -39,6 +39,10 @@ func initBoundary(base *session) error {
 	if err != nil {
 		return err
 	}
+	if s.memberExists && (s.IsSet("set") || s.IsSet("name")) {
+		s.printWarnings("the cluster already exists, so --set and --name were ignored; " +
+			"to change a parameter, run: mailraft config set NAME=VALUE")
+	}
 	if s.useSystemd {
 		return s.inviteMembers(st)
 	}
