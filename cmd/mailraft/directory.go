@@ -62,7 +62,9 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 			"add a "+kind.list.noun+"\n"+
 				example("mailraft directory "+kind.name+" add "+kind.example),
 			oneArgument, put(ops.Add), kind.flags...),
-		newChange("set "+kind.argument, "change the settings of a "+kind.list.noun,
+		newChange("set "+kind.argument,
+			"change the settings of a "+kind.list.noun+"\n"+
+				"Do not change the same "+kind.list.noun+" with several commands at once, or the last will undo the others.",
 			oneArgument, put(ops.Set),
 			slices.Concat(kind.flags, []cli.Flag{forceFlag("some addresses would stop receiving mail")})...),
 		newQuery("list ["+kind.argument+"]", "list "+kind.plural+", or show just one",
@@ -76,6 +78,9 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 // putObject implements "add" and "set", depending on whether mode is ops.Add or
 // ops.Set. The API replaces the entire object, so "set" fetches the current one
 // first.
+//
+// Known limitation: the write isn't conditional, so it reverts any change that
+// the read missed. That includes changes that the member hasn't applied yet.
 func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 	var one api.One[T]
 	if mode == ops.Set {
