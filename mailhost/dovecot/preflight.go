@@ -193,7 +193,7 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		} else if s.isUnknownToLMTP(ctx, address) {
 			dropsDomain := map[string]string{"2.3": "%Ln", "2.4": "%{user | username | lower}"}[s.Version]
 			found.add("mail to %s would bounce because Dovecot's LMTP service can't find that user; "+
-				"for system users, set auth_username_format = %s", address, dropsDomain)
+				"if usernames have no domain, set auth_username_format = %s", address, dropsDomain)
 		}
 	}
 

@@ -130,7 +130,14 @@ func (all Settings) listDomains(ctx context.Context, users []string) []string {
 		domains = append(domains, domain)
 	}
 
-	for _, item := range splitTables(all["mydestination"] + " " + all["virtual_mailbox_domains"]) {
+	domains = append(domains, expandDomains(ctx, all["mydestination"]+" "+all["virtual_mailbox_domains"])...)
+	return slices.Compact(slices.Sorted(strings.FieldsSeq(strings.ToLower(strings.Join(domains, " ")))))
+}
+
+// expandDomains returns the domains in a list such as mydestination, including
+// those in its files and listable tables.
+func expandDomains(ctx context.Context, list string) (domains []string) {
+	for _, item := range splitTables(list) {
 		switch {
 		case strings.HasPrefix(item, "/"):
 			text, _ := system.ReadFile(item) // Postfix defers mail if it can't read the file
@@ -144,7 +151,7 @@ func (all Settings) listDomains(ctx context.Context, users []string) []string {
 			domains = append(domains, item)
 		}
 	}
-	return slices.Compact(slices.Sorted(strings.FieldsSeq(strings.ToLower(strings.Join(domains, " ")))))
+	return domains
 }
 
 var commentLine = regexp.MustCompile(`(?m)^\s*#.*`)

@@ -183,7 +183,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 		if name == "mailbox_transport" && usesLocal {
 			s.inspectLocalAgent(ctx)
 		} else {
-			s.addParameter(name, all.classifyTransport(ctx, all[name]))
+			s.addParameter(ctx, name, all.classifyTransport(ctx, all[name]))
 		}
 		if _, isReplaced := s.Originals[name]; isReplaced {
 			s.inspectService(ctx, all[name])
@@ -200,7 +200,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 // mailbox_command.
 func (s *detector) inspectLocalAgent(ctx context.Context) {
 	a := classifyCommand(s.all["mailbox_command"])
-	s.addParameter("mailbox_transport", a)
+	s.addParameter(ctx, "mailbox_transport", a)
 	if a == directAgent {
 		s.inspectLDAOptions(s.all["mailbox_command"])
 		s.checkLocalOverrides(ctx)
@@ -215,7 +215,7 @@ func (s *detector) inspectLocalAgent(ctx context.Context) {
 	if a == otherAgent && i >= 0 {
 		s.reject("Postfix or procmail delivers directly to system users such as %s, even on the passive server; hide them from Dovecot, "+
 			"or replace that delivery method with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
-		s.addSampleRecipient(false /* isVirtual */) // so that the caller can report LMTP problems with this user in the same run
+		s.addSampleRecipient(ctx, false /* isVirtual */) // so that the caller can report LMTP problems with this user in the same run
 	}
 }
 
@@ -227,7 +227,7 @@ func (s *detector) inspectLocalAgent(ctx context.Context) {
 // Only virtual_transport may point to the filtering proxy directly. Any other
 // parameter that uses the proxy must be set to $virtual_transport. It then
 // follows our change, so it isn't added.
-func (s *detector) addParameter(name string, a agent) {
+func (s *detector) addParameter(ctx context.Context, name string, a agent) {
 	isVirtual := name == "virtual_transport"
 	// JoinHostPort never returns "", so usesFilter is false if there's no filter.
 	usesFilter := a == lmtpAgent && net.JoinHostPort(localNextHop(s.all[name])) == s.Filter
@@ -239,7 +239,7 @@ func (s *detector) addParameter(name string, a agent) {
 	case a == directAgent:
 		s.Originals[name] = s.mainCF[name]
 		// mailbox_transport serves system users, and the others serve virtual ones.
-		s.addSampleRecipient(name != "mailbox_transport")
+		s.addSampleRecipient(ctx, name != "mailbox_transport")
 	case usesFilter && isVirtual:
 		s.Originals[name] = s.mainCF[name]
 	case usesFilter && s.mainCF[name] != "$virtual_transport":
@@ -380,21 +380,6 @@ func classifyCommand(command string) agent {
 		return wrappedAgent
 	}
 	return otherAgent
-}
-
-// addSampleRecipient adds the address of the first virtual or system user to
-// s.SampleRecipients. A user is considered virtual if the username includes a
-// domain.
-func (s *detector) addSampleRecipient(isVirtual bool) {
-	i := slices.IndexFunc(s.users, func(name string) bool { return strings.Contains(name, "@") == isVirtual })
-	if i < 0 {
-		return
-	}
-	local, domain, _ := strings.Cut(s.users[i], "@")
-	domain = cmp.Or(domain, s.all["myhostname"])
-	if !slices.Contains(s.SampleRecipients, local+"@"+domain) {
-		s.SampleRecipients = append(s.SampleRecipients, local+"@"+domain)
-	}
 }
 
 // Transport returns a transport value that makes our SMTP client try servers in

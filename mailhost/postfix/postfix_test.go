@@ -218,6 +218,23 @@ func TestSamplesAreAddressesThatLMTPMightNotAccept(t *testing.T) {
 	}
 }
 
+func TestEveryRouteThatMovesToLMTPHasASample(t *testing.T) {
+	const domains = "virtual_mailbox_domains = example.com, example.net\n"
+	for _, tt := range []struct{ user, text, want string }{
+		{user: "no-account", text: domains + "virtual_transport = dovecot", want: "no-account@example.com"},
+		{user: "no-account", text: domains + "transport_maps = inline:{example.com=dovecot}", want: "no-account@example.com"},
+		{user: "no-account", text: domains + "virtual_mailbox_maps = inline:{no-account@example.net=x/}", want: "no-account@example.net"},
+		{user: "no-account", text: "local_transport = dovecot", want: "no-account@mx.example.org"},
+		{user: "anna@example.org", text: "mailbox_transport = dovecot", want: "anna@example.org"},
+	} {
+		useConfig(t, tt.text+"\n")
+		routes, err := DetectRoutes(t.Context(), []string{tt.user}, nil)
+		if err != nil || !slices.Equal(routes.SampleRecipients, []string{tt.want}) {
+			t.Errorf("%s: got %q, want %q: %v", tt.text, routes.SampleRecipients, tt.want, err)
+		}
+	}
+}
+
 func TestQueueLifetimeIsClampedToTheAllowedRange(t *testing.T) {
 	for value, want := range map[string]time.Duration{"3": 3 * day, "4h": 4 * time.Hour, "2w": 14 * day, "0": time.Hour, "100d": 90 * day} {
 		useConfig(t, "maximal_queue_lifetime = "+value+"\n")

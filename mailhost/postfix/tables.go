@@ -188,7 +188,7 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 		// we'll use instead, looks up users differently, so give our caller an
 		// address to test it with. transport_maps serves virtual users
 		// (user@domain), and mailbox_transport_maps serves system users.
-		s.addSampleRecipient(param != "mailbox_transport_maps" /* isVirtual */)
+		s.addSampleRecipient(ctx, param != "mailbox_transport_maps" /* isVirtual */)
 	case kind == lmtpAgent:
 		// Verification probes can ask Dovecot's LMTP whether a user exists, so
 		// they must bypass the translators (see verifyPrefix).
