@@ -152,3 +152,21 @@ func TestLMTPMustFileByExtensionIfTheLDADid(t *testing.T) {
 		t.Errorf("got %v, want a request to change Dovecot", err)
 	}
 }
+
+func TestConnectWarnsAboutProgramsThatMayStoreMail(t *testing.T) {
+	s := newJoinedServer(t, "b")
+	for _, name := range []string{"maildrop", "script", "lists"} {
+		s.Postconf("-M", name+"/unix="+name+" unix - n n - - pipe user=vmail argv=/usr/local/bin/"+name)
+	}
+	const table = "inline:{example.org=script,.org=lists}"
+	s.Postconf("-e", "local_transport=maildrop")
+	s.Postconf("-e", "transport_maps="+table)
+	s.Outputs["postmap -q - "+table] = "example.org\tscript\n.org\tlists\n"
+
+	s.Must(Connect(t.Context(), s.options))
+	for name, want := range map[string]int{"maildrop": 1, "script": 1, "lists": 0} {
+		if got := strings.Count(s.screen.String(), "through transport "+name); got != want {
+			t.Errorf("got %d notes about %s, want %d:\n%s", got, name, want, &s.screen)
+		}
+	}
+}

@@ -126,6 +126,10 @@ func (h *host) recordRoutes() error {
 		if err := h.checkLMTPListening(); err != nil {
 			return ConfigError{err}
 		}
+		for _, transport := range routes.UnknownPipes {
+			h.printf("Note: Postfix passes some mail to a program through transport %s. If that program stores it in mailboxes, "+
+				"it bypasses mailraft, so route that mail to Dovecot instead.\n", transport)
+		}
 
 		// Detected values override saved ones. If another tool has reset a
 		// parameter since we changed it, Disconnect should restore the newer

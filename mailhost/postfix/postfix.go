@@ -134,6 +134,11 @@ type Routes struct {
 	// Connect.
 	AddsOriginalTo, AddsDeliveredTo bool
 
+	// UnknownPipes are the transports that hand users' mail to a program we
+	// don't recognize. We leave them alone, since that may be an autoresponder
+	// or a list manager. But it may also store mail, so tell the admin.
+	UnknownPipes []string
+
 	mainCF      Settings            // parameters set in main.cf, unexpanded
 	tableRoutes map[string][]string // transports to Dovecot found in lookup tables, keyed by a parameter such as transport_maps
 	usesVirtual bool                // a route delivers with virtual(8)
@@ -147,6 +152,7 @@ const (
 	lmtpAgent                 // lmtp(8)
 	directAgent               // dovecot-lda or virtual(8)
 	wrappedAgent              // dovecot-lda run by another program, such as a spam filter
+	pipeAgent                 // pipe(8) with any other program, which may or may not deliver to the mailboxes
 )
 
 // A detector holds the state of one DetectRoutes call. It builds up the
@@ -168,7 +174,8 @@ type detector struct {
 func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error) {
 	all, err := readPostconf(ctx, "-x")
 	mainCF, mainCFErr := readPostconf(ctx, "-n")
-	if err := cmp.Or(err, mainCFErr); err != nil {
+	overrides, overridesErr := readPostconf(ctx, "-Px")
+	if err := cmp.Or(err, mainCFErr, overridesErr); err != nil {
 		return Routes{}, err
 	}
 	s := &detector{all: all, users: users, listeners: listeners}
@@ -192,6 +199,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 	for _, param := range tableParameters {
 		s.inspectTables(ctx, param)
 	}
+	s.checkContentFilters(ctx, overrides)
 	return s.Routes, errors.Join(s.errs...)
 }
 
@@ -233,6 +241,8 @@ func (s *detector) addParameter(ctx context.Context, name string, a agent) {
 	usesFilter := a == lmtpAgent && net.JoinHostPort(localNextHop(s.all[name])) == s.Filter
 
 	switch {
+	case a == pipeAgent:
+		s.addUnknownPipe(s.all[name])
 	case a == wrappedAgent:
 		s.reject("mail passes through another program on its way to dovecot-lda, and %s = mailraft would bypass it; "+
 			"run that program as a milter or a content filter", name)
@@ -310,8 +320,13 @@ func (all Settings) classifyTransport(ctx context.Context, transport string) age
 	case fields[commandColumn] == "virtual" && all["virtual_mailbox_maps"] != "":
 		return directAgent
 	}
-	_, command, _ := strings.Cut(entry, "argv=")
-	return classifyCommand(command)
+
+	_, command, isPipe := strings.Cut(entry, "argv=")
+	a := classifyCommand(command)
+	if isPipe && a == otherAgent {
+		return pipeAgent
+	}
+	return a
 }
 
 // isLocalDovecot reports whether an LMTP transport points to one of Dovecot's

@@ -173,8 +173,11 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 	isOtherLMTP := kind == lmtpAgent && !isTranslated && !s.all.isLocalDovecot(transport, s.listeners)
 
 	switch {
+	case kind == pipeAgent && isOwn:
+		s.addUnknownPipe(transport)
+		return
 	// The transport doesn't deliver to the mailboxes.
-	case kind == otherAgent, isOtherLMTP && !isOwn:
+	case kind == otherAgent, kind == pipeAgent, isOtherLMTP && !isOwn:
 		return
 	// The transport runs dovecot-lda through another program, such as a spam
 	// filter, or uses LMTP to reach something other than our Dovecot.
