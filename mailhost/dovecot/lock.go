@@ -381,11 +381,16 @@ type globalACL struct {
 	options string // includes the leading colon; may be empty
 }
 
-func (s *Setup) globalACLFor(protocol string) globalACL {
-	value := s.site.getFor(protocol, "plugin/acl")
+func parseGlobalACL(value string) globalACL {
 	_, rest, _ := strings.Cut(value, ":")
 	path, _, _ := strings.Cut(rest, ":")
-	return globalACL{enabled: value != "" && s.site.loads(protocol, "acl"), path: path, options: rest[len(path):]}
+	return globalACL{enabled: value != "", path: path, options: rest[len(path):]}
+}
+
+func (s *Setup) globalACLFor(protocol string) globalACL {
+	g := parseGlobalACL(s.site.getFor(protocol, "plugin/acl"))
+	g.enabled = g.enabled && s.site.loads(protocol, "acl")
+	return g
 }
 
 // readRules returns the contents of the global ACL file, minus our rules.
