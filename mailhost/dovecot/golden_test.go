@@ -143,6 +143,28 @@ func TestLMTPNeedsThePluginsOfLDA(t *testing.T) {
 	}
 }
 
+func TestLMTPNeedsTheDeliverySettingsOfLDA(t *testing.T) {
+	const script = "plugin {; sieve_before = /etc/spam.sieve; }"
+	for _, tt := range []struct{ lda, lmtp, want string }{
+		{lda: "quota_full_tempfail = yes", want: "copy quota_full_tempfail"},
+		{lda: "mail_location = maildir:/srv/%u", want: "copy mail_location"},
+		{lda: "sieve_script spam {; path = /etc/spam.sieve; }", want: "copy sieve_script spam/path"},
+		{lda: script, want: "copy plugin/sieve_before"},
+		{lda: script, lmtp: script},
+		{lda: "log_path = /var/log/lda.log"},
+	} {
+		newSiteWith(t, "protocol lda {; "+tt.lda+"; }; protocol lmtp {; "+tt.lmtp+"; }")
+		s, err := NewSetup(t.Context(), doveadm.Server{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = s.CheckLMTP(t.Context(), []string{"anna@example.org"}, "")
+		if (err == nil) != (tt.want == "") || !strings.Contains(fmt.Sprint(err), tt.want) {
+			t.Errorf("%+v: got %v", tt, err)
+		}
+	}
+}
+
 func TestUnreplicatedACLsAreReported(t *testing.T) {
 	h := newSiteWith(t, "protocol imap {; mail_plugins = acl imap_acl; }; plugin {; acl = vfile; }")
 	plan, err := planPair(t, h)

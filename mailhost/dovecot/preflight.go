@@ -166,9 +166,10 @@ func (a *configAdditions) checkHiddenNamespaces() error {
 }
 
 // CheckLMTP checks that mail for addresses can be delivered over LMTP instead
-// of by the current delivery agent, with the same plugins and automatic
-// creation of folders as dovecot-lda. delimiters is Postfix's
-// recipient_delimiter. The LMTP listener doesn't have to exist yet.
+// of by the current delivery agent, with the same plugins, mail location, Sieve
+// scripts, quotas and automatic creation of folders as dovecot-lda. delimiters
+// is Postfix's recipient_delimiter. The LMTP listener doesn't have to exist
+// yet.
 func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters string) error {
 	if len(addresses) == 0 {
 		return nil
@@ -185,6 +186,10 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 		if plugin != "sieve" && !s.site.loads("lmtp", plugin) { // setup loads sieve
 			found.add(`mail will be delivered via LMTP instead of dovecot-lda; also add %s to mail_plugins in "protocol lmtp"`, plugin)
 		}
+	}
+
+	for _, name := range s.listLDAOnlySettings() {
+		found.add(`mail will be delivered via LMTP instead of dovecot-lda; copy %s from "protocol lda" to "protocol lmtp"`, name)
 	}
 
 	for _, address := range addresses {
@@ -204,6 +209,23 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 			delimiters)
 	}
 	return found.join()
+}
+
+// deliverySetting matches the paths of the settings that decide where, or
+// whether, a message is stored. Others, such as log_path, often differ
+// harmlessly between dovecot-lda and LMTP.
+var deliverySetting = regexp.MustCompile(`^(plugin/)?(sieve|quota|mail_(location|driver|path|home)$)`)
+
+// listLDAOnlySettings returns the paths of the delivery settings in "protocol
+// lda" that have another value for LMTP.
+func (s *Setup) listLDAOnlySettings() (paths []string) {
+	for _, setting := range s.site {
+		path, isForLDA := strings.CutPrefix(setting.path(), "protocol lda/")
+		if isForLDA && deliverySetting.MatchString(path) && s.site.getFor("lmtp", path) != setting.value {
+			paths = append(paths, path)
+		}
+	}
+	return paths
 }
 
 // ErrDomainStripped means that LMTP can't find users because it strips the

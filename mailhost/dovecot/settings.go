@@ -29,6 +29,12 @@ type setting struct {
 	value    string
 }
 
+func (s setting) path() string {
+	// parseSettings leaves a trailing space in unnamed sections, such as
+	// "plugin ". Paths don't include it.
+	return strings.ReplaceAll(strings.Join(append(slices.Clone(s.sections), s.name), "/"), " /", "/")
+}
+
 // sectionName returns the name of the innermost section, such as "lmtp" for
 // "inet_listener lmtp". s must be inside a section.
 func (s setting) sectionName() string {
@@ -133,10 +139,7 @@ func (all settings) find(pattern string) (found settings) {
 			continue
 		}
 
-		// parseSettings leaves a trailing space in unnamed sections, such as
-		// "plugin ". Patterns don't include it.
-		full := strings.ReplaceAll(strings.Join(append(slices.Clone(s.sections), s.name), "/"), " /", "/")
-		if matches, _ := path.Match(pattern, full); matches {
+		if matches, _ := path.Match(pattern, s.path()); matches {
 			found = append(found, s)
 		}
 	}
