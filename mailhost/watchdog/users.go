@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -35,7 +34,7 @@ const (
 	usersFile    = "users.json"
 	usersTimeout = 15 * time.Second // limit on all the lookups for one report
 	// searchTime is how long a search runs before pausing until the next
-	// report. It's also the timeout for reading Dovecot's error log.
+	// report. It's also the timeout for each query in overload.go.
 	searchTime = 5 * time.Second
 	maxKnown   = 3
 	// minErrors is how many lookups in a search must return errors, in addition
@@ -106,8 +105,8 @@ func newUserProbe(w *Watchdog) *userProbe {
 }
 
 // run reports whether Dovecot can serve at least one user. With UsersFailed,
-// the error gives the reason. With UsersUntried, it's errSlowLookup if a lookup
-// timed out, and may otherwise be nil or a failure of doveadm itself.
+// the error gives the reason. With UsersUntried, it's the result of
+// detectOverload, a failure of doveadm itself, or nil.
 func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	lookupCtx, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
@@ -115,19 +114,17 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	p.hasTimedOut = false
 	service, err := p.tryKnownThenOthers(lookupCtx)
 
-	// Don't fail over just because lookups are slow. Anyone can slow them down,
-	// for example with wrong passwords that are delayed in PAM, and that load
-	// would follow the users to the other server. A timeout only counts as a
-	// failure if Dovecot can't connect to the SQL or LDAP server that stores
-	// its users.
-	isSlow := p.hasTimedOut && service != api.UsersServed && !p.isDatabaseUnreachable(ctx)
-	if isSlow {
-		service, err = api.UsersUntried, errSlowLookup
+	var overload error
+	if service != api.UsersServed {
+		overload = p.detectOverload(ctx)
+	}
+	if overload != nil {
+		service, err = api.UsersUntried, overload
 	}
 
 	// Discard any search in progress. Either a user works, or the search has
-	// counted timeouts that we've just decided to ignore.
-	if isSlow || service == api.UsersServed {
+	// counted failures that we've just decided to ignore.
+	if overload != nil || service == api.UsersServed {
 		p.searchList, p.searchQueue, p.searchErrors, p.hasSearchFailed = nil, nil, 0, false
 	}
 	if service == api.UsersServed {
@@ -163,7 +160,7 @@ func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 }
 
 // tryKnownThenOthers tries the known users, and searches for another if none
-// works. Its result is provisional, since run still has to allow for timeouts
+// works. Its result is provisional, since run still has to allow for overload
 // and failures of doveadm itself.
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
 	var knownErr error // error for a known user, other than "unknown user"
@@ -378,33 +375,6 @@ func (p *userProbe) runDoveadm(ctx context.Context, args ...string) ([]byte, err
 		return nil, fmt.Errorf("user lookup: %w", errNoResponse)
 	}
 	return out, err
-}
-
-var errSlowLookup = fmt.Errorf("no response within %s", usersTimeout)
-
-// connectFailure matches the error that Dovecot logs when a driver can't reach
-// its database, such as:
-//
-//	Dec 31 07:11:40 Error: auth-worker(3814): mysql(127.0.0.1): Connect failed to database ...
-//
-// It's anchored to the start of the line because other errors can quote text
-// from untrusted clients.
-var connectFailure = regexp.MustCompile(`(?m)^\w+ +\d+ \S+ Error: auth\S*: (mysql|pgsql|ldap)\(\S*\): (Connect failed|Can't connect)`)
-
-// connectFailureAge is how far back we look for a connectFailure. Dovecot
-// retries at least once a minute while lookups are waiting.
-const connectFailureAge = 90 * time.Second
-
-// isDatabaseUnreachable reports whether Dovecot has recently failed to connect
-// to its database. Its error log is the only way to tell a dead database from a
-// slow lookup, since both block for a minute and then return the same error.
-func (p *userProbe) isDatabaseUnreachable(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, searchTime)
-	defer cancel()
-
-	since := time.Now().Add(-connectFailureAge).Unix()
-	out, _ := p.Dovecot.Doveadm(ctx, "log", "errors", "-s", fmt.Sprint(since)) // if we can't read the log, assume the database is reachable
-	return connectFailure.Match(out)
 }
 
 // checkUserList verifies that Dovecot can list its users. Listing bypasses

@@ -101,11 +101,11 @@ type Watchdog struct {
 	// nextReport holds the latest measurements, which are kept between reports.
 	// buildReport adds the findings to a copy.
 	nextReport api.ServerReport
-	// isLookupSlow is set if the last user probe was inconclusive because a
-	// lookup timed out. It's reported without confirmation.
-	isLookupSlow bool
-	mounts       mountState
-	mailDirs     []string // mail directories of the users that userProbe remembers, for checkDisks
+	// overload is set if the last user probe was inconclusive because Dovecot
+	// is overloaded. It's reported without confirmation.
+	overload error
+	mounts   mountState
+	mailDirs []string // mail directories of the users that userProbe remembers, for checkDisks
 }
 
 // Site describes this server's place in the cluster.
@@ -249,7 +249,10 @@ func (w *Watchdog) recordUsers(service api.UserService, failure error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	w.isLookupSlow = errors.Is(failure, errSlowLookup)
+	w.overload = nil
+	if errors.Is(failure, errSlowLookup) || errors.Is(failure, errAuthFull) {
+		w.overload = failure
+	}
 
 	wasFailing := w.nextReport.Users == api.UsersFailed
 	w.nextReport.Users, w.nextReport.UsersError = service, ""
@@ -301,8 +304,8 @@ func (w *Watchdog) buildReport() api.ServerReport {
 	defer w.mu.Unlock()
 
 	var all []api.Finding
-	if w.isLookupSlow {
-		all = newFinding(api.FindingLookupSlow, "%v", errSlowLookup)
+	if w.overload != nil {
+		all = newFinding(api.FindingLookupSlow, "%v", w.overload)
 	}
 	for _, c := range w.checks {
 		all = append(all, c.confirmed...)
