@@ -172,6 +172,23 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 	reach("Dovecot is stopped while the service starts", api.UsersFailed)
 }
 
+func TestPassdbIsQueriedAsForALogin(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	s.write("passwords.imap", s.read("passwords")) // there's no such file for doveadm
+	config := s.read("etc/dovecot.conf")
+	protocol := "%s"
+	if strings.Contains(config, "dovecot_config_version") {
+		protocol = "%{protocol}"
+	}
+	s.restartDovecot(strings.Replace(config, "/passwords", "/passwords."+protocol, 1))
+
+	p := newUserProbe(s.Watchdog)
+	p.state.HasPassdb = true // lookups worked before the passdb depended on the protocol
+	if got := awaitVerdict(t, p); got != api.UsersServed || p.passdbMisses > 0 {
+		t.Errorf("got %q with %d passdb misses, want UsersServed with none", got, p.passdbMisses)
+	}
+}
+
 func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	s.nextReport.Users = api.UsersServed

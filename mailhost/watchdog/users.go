@@ -339,7 +339,10 @@ func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
 		return nil
 	}
 
-	_, err := p.runDoveadm(ctx, "auth", "lookup", "--", name)
+	// Ask as a mail client would. The query may depend on the protocol, as in
+	// "enable%Ls = 1", and needn't work for doveadm, which never logs in.
+	// Dovecot 2.4 accepts "service" as another name for "protocol".
+	_, err := p.runDoveadm(ctx, "auth", "lookup", "-x", "service=imap", "--", name)
 	if err == nil {
 		p.state.HasPassdb, p.passdbMisses = true, 0
 		return nil
