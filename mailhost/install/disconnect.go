@@ -31,6 +31,7 @@ func (h *host) disconnect() error {
 	// copy is treated as passive, since an earlier run may have removed its
 	// copy and then failed.
 	keepsServing := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
+	unmatched := h.findUnmatchedCopy()
 
 	// These are the passive server's steps, and the switch shortens them for
 	// the other cases. removeCopy waits for replication, so it needs
@@ -47,6 +48,10 @@ func (h *host) disconnect() error {
 	case len(h.Servers) == 0:
 		return fmt.Errorf("no database has a copy on a member's host; to restore the original configuration anyway, add --confirm %s",
 			h.memberConfig.Values.Name)
+	case unmatched != "":
+		return fmt.Errorf(`the address of copy %s doesn't match any member's; compare "mailraft boundary members" with `+
+			`"mailraft database list", and first run: mailraft database copy set %s %[1]s --address URL; `+
+			"or if that copy's server will never return, run: mailraft database copy remove %[2]s %[1]s", unmatched, h.saved.Database)
 	case keepsServing && len(h.Servers) > 1: // an offline peer could come back, take over and store mail too
 		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
@@ -104,6 +109,24 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 		system.RemoveAll(hostconfig.ActiveURLFile),
 		hostconfig.WriteSync(doveadm.Server{}, nil),
 	)
+}
+
+// findUnmatchedCopy returns one of the pair's copies that's still in the
+// database but missing from h.Servers, or "". That happens while a server's
+// address is being changed, and mustn't be mistaken for a removed copy.
+func (h *host) findUnmatchedCopy() string {
+	i := slices.IndexFunc(h.status.Databases, func(d api.Database) bool { return d.Name == h.saved.Database })
+	if i < 0 {
+		return ""
+	}
+
+	for _, c := range h.status.Databases[i].Copies {
+		hasCopy := func(s hostconfig.Server) bool { return s.Copy == c.Name }
+		if slices.ContainsFunc(h.saved.Servers, hasCopy) && !slices.ContainsFunc(h.Servers, hasCopy) {
+			return c.Name
+		}
+	}
+	return ""
 }
 
 // warnAboutMariaDB warns if the local MariaDB is still a replica. Cleaning up

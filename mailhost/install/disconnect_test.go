@@ -2,6 +2,7 @@ package install
 
 import (
 	"context"
+	"net"
 	"os/exec"
 	"slices"
 	"strings"
@@ -107,5 +108,17 @@ func TestRepeatedDisconnectDoesNotDeliverToTheRemovedCopy(t *testing.T) {
 				t.Errorf("the rerun returned %v; Postfix was started: %t", err, wasStarted)
 			}
 		})
+	}
+}
+
+func TestDisconnectRefusesWhileAServerIsMoving(t *testing.T) {
+	for member, name := range []string{"b", "a"} {
+		s := newJoinedServer(t, "b")
+		s.member.Status.Members[member].Address = net.JoinHostPort(spareAddr, "8025")
+
+		err := s.expectNoChange(t, func() error { return Disconnect(t.Context(), s.options) })
+		if want := "copy set DB1 " + name; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
 	}
 }
