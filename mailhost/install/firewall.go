@@ -95,9 +95,18 @@ func (h *host) lookupServiceUIDs() (users serviceUIDs, err error) {
 		return uid
 	}
 
-	// Ignore errors. If one of these queries fails, that service can't run anyway.
-	memberUser, _ := program.Run(h.ctx, "" /* input */, "systemctl", "show", "--property=User", "--value", config.ServiceName)
-	postfixUser, _ := program.Run(h.ctx, "" /* input */, "postconf", "-xh", "mail_owner")
+	// A service can still be running when its query fails, and rules that
+	// assumed root would lock it out.
+	memberUser, memberErr := program.Run(h.ctx, "" /* input */, "systemctl", "show", "--property=User", "--value", config.ServiceName)
+	if memberErr != nil {
+		return users, fmt.Errorf("cannot find the member's user for the firewall rules: %w", memberErr)
+	}
+	postfixUser, postfixErr := program.Run(h.ctx, "" /* input */, "postconf", "-xh", "mail_owner")
+	if postfixErr != nil && !errors.Is(postfixErr, exec.ErrNotFound) && h.isBehindPostfix() {
+		// postconf's error may quote a password, and the watchdog reports ours.
+		return users, errors.New(`cannot find Postfix's user for the firewall rules; run "postconf mail_owner" to see why`)
+	}
+
 	users.member, users.postfix = lookupUID(memberUser), lookupUID(postfixUser)
 	if _, pathErr := system.LookPath("haproxy"); pathErr == nil {
 		users.haproxy = lookupUID("haproxy") // set in files/haproxy.cfg

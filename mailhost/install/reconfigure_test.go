@@ -10,6 +10,7 @@ import (
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/hostconfig"
+	"mailraft/member/config"
 )
 
 // alwaysOK is an http.RoundTripper that responds to every request with 200.
@@ -46,6 +47,16 @@ func TestPacingLastsUntilItIsTurnedOff(t *testing.T) {
 		text, _ := system.ReadFile(hostconfig.HAProxyFile)
 		if isPaced := strings.Contains(string(text), fmt.Sprintf("slowstart %.0fs", period.Seconds())); isPaced != (period > 0) {
 			t.Errorf("with a period of %v, HAProxy's configuration is:\n%s", period, text)
+		}
+	}
+}
+
+func TestFailedUserQueryLeavesTheFirewallAlone(t *testing.T) {
+	for _, query := range []string{"postconf -xh mail_owner", "systemctl show --property=User --value " + config.ServiceName} {
+		s := newJoinedServer(t, "b")
+		s.Outputs[query] = "exit status 1\n"
+		if s.expectNoChange(t, func() error { return Reconfigure(t.Context(), doveadm.Server{}, &s.screen) }) == nil {
+			t.Errorf("Reconfigure succeeded although %q failed", query)
 		}
 	}
 }
