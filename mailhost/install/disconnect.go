@@ -37,7 +37,7 @@ func (h *host) disconnect() error {
 	// the other cases. removeCopy waits for replication, so it needs
 	// mailraft-host to still be running. disconnectPostfix comes last, so that
 	// if the wait fails, a rerun can still drain Postfix through the members.
-	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.awaitDelivery, h.disconnectPostfix}
+	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableServiceAndMirror, h.awaitDelivery, h.disablePostfix, h.disconnectPostfix}
 	switch {
 	// With --confirm MEMBER, skip all the waiting, and leave Dovecot running
 	// even if this server is passive.
@@ -162,8 +162,7 @@ func (h *host) resumeHostService() error {
 }
 
 // drainPostfix waits for the passive server's Postfix queue to empty and then
-// disables Postfix, which would otherwise deliver to mailboxes that nobody
-// reads.
+// stops Postfix.
 func (h *host) drainPostfix() error {
 	if len(h.saved.PostfixOriginals) == 0 {
 		return nil
@@ -179,7 +178,7 @@ func (h *host) drainPostfix() error {
 		}
 
 		if queued == 0 && err == nil {
-			if err := h.runSystemctl("disable", "--now", "postfix"); err != nil {
+			if err := h.runSystemctl("stop", "postfix"); err != nil {
 				return false, err
 			}
 			_ = h.runProgram("postfix", "stop") // systemctl may return before all instances exit
@@ -193,10 +192,21 @@ func (h *host) drainPostfix() error {
 					`read each with "postcat -q ID" and resend it from %s, remove it with "postsuper -d ID", then rerun this command`,
 					english.Plural(queued, "message", ""), h.saved.Servers.Peer().Addr)
 			}
-			err = h.runSystemctl("enable", "--now", "postfix")
+			err = h.runSystemctl("start", "postfix")
 		}
 		return queued == 0, err
 	})
+}
+
+// disablePostfix keeps the passive server's Postfix from starting at boot. It
+// must precede disconnectPostfix, after which Postfix would deliver to mailboxes
+// that nobody reads. It follows the steps that can refuse, because "host
+// connect" wouldn't enable Postfix again if the admin gave up.
+func (h *host) disablePostfix() error {
+	if len(h.saved.PostfixOriginals) == 0 {
+		return nil
+	}
+	return h.runSystemctl("disable", "--now", "postfix")
 }
 
 // removeCopy removes this server's copy from the database so that no failover

@@ -86,9 +86,9 @@ func TestRepeatedDisconnectDoesNotDeliverToTheRemovedCopy(t *testing.T) {
 					if interrupt(); tt.queued == 0 {
 						return ctx.Err()
 					}
-				case "systemctl disable --now postfix":
+				case "systemctl stop postfix":
 					s.Outputs["postfix status"] = "exit status 1\n"
-				case "systemctl enable --now postfix":
+				case "systemctl start postfix":
 					if transport := s.Postconf("-xh", "virtual_transport"); !strings.HasPrefix(transport, "mailraft:") {
 						t.Errorf("Postfix was started on the removed copy with virtual_transport = %s", transport)
 					}
@@ -120,5 +120,16 @@ func TestDisconnectRefusesWhileAServerIsMoving(t *testing.T) {
 		if want := "copy set DB1 " + name; err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
 		}
+	}
+}
+
+func TestRefusedDisconnectLeavesPostfixEnabled(t *testing.T) {
+	s := newJoinedServer(t, "a")
+	db := &s.member.Status.Databases[0]
+	db.Copies[1].Replication, db.Copies[1].DataThrough = &api.Replication{}, mail.At(time.Now().Add(time.Hour))
+	db.Quarantine = &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "carl", Messages: 2}}}
+
+	if err := Disconnect(t.Context(), s.options); err == nil || slices.Contains(s.Changes, "systemctl disable --now postfix") {
+		t.Errorf("got %v after running %q; want an error, with Postfix still enabled", err, s.Changes)
 	}
 }
