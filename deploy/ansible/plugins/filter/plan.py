@@ -366,10 +366,15 @@ class Pair:
         """Yields the limitations that don't stop the installation."""
         lineages, storage = ", ".join(self.source["certbot_lineages"]), self.source["storage"]
         if self.names and (dropped := self.list_dropped_names(self.source["certificate_names"])):
-            yield (f"Apache sites and SNI settings whose certificates cover {', '.join(dropped)} keep those, and the copies won't be "
-                   "renewed. Switch them to /etc/letsencrypt/mail on both servers before the old certificates expire or you delete them.")
+            yield (f"Apache sites whose certificates cover {', '.join(dropped)} keep those, and the copies won't be renewed. "
+                   "Switch them to /etc/letsencrypt/mail on both servers before the old certificates expire or you delete them.")
+        if self.names and self.source["has_sni"]:
+            yield ("Dovecot's local_name blocks and Postfix's tls_server_sni_maps keep their certificates. The copies won't be renewed, "
+                   "and mailraft won't warn you when they expire. Remove those settings on both servers if the new certificate covers "
+                   "their names.")
         if self.names and lineages:
-            yield f"certbot on {self.source_name} may not renew {lineages}. If 'certbot renew --dry-run' fails, fix or delete them."
+            yield (f"certbot on {self.source_name} may not renew {lineages}. "
+                   "If 'certbot renew --dry-run' fails, fix them, or delete the unused ones.")
         elif lineages:
             yield f"The copy of your certificate on {self.target_name} won't be renewed, and will expire. Set mailraft_certificate_names."
         elif not self.names:

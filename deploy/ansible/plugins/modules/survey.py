@@ -72,6 +72,12 @@ def list_named_paths(settings):
     return list(filter(os.path.isfile, named)), list(filter(os.path.isdir, named))
 
 
+def list_parents(paths):
+    """Returns the directories above paths, except top-level ones. The "/." makes tar follow a symlink."""
+    parents = {parent for path in paths for parent in list(pathlib.Path(path).parents)[:-2]}
+    return sorted(f"{parent}/." for parent in parents if parent.is_dir())
+
+
 def list_bound_settings(settings, addresses):
     """Returns the names of the settings that only work on a host with one of the addresses."""
     names = set()
@@ -213,7 +219,6 @@ class Survey:
         web = read_settings(find(*APACHE_SETTINGS, *NGINX_SETTINGS))
         # Without -P, Dovecot 2.3 hides the path of its TLS key.
         files, directories = list_named_paths("\n".join([self.run("doveconf -nP"), postfix, web, read_settings(find(*RSPAMD_SETTINGS))]))
-        parents = {str(parent) for path in files + self.module.params["paths"] for parent in list(pathlib.Path(path).parents)[:-2]}
         fields = dict(re.findall(r"(?m)^(\w+)\t *(.*)", self.run("doveadm user", self.module.params["user"])))
         floating_ip = "".join(re.findall(r"virtual_ipaddress {\s*([\d.]+)", read("/etc/keepalived/keepalived.conf"))[:1])
         addresses = {i["address"].split("/")[0] for i in host["interfaces"] if i["name"] not in ("lo", "wg0")} - {floating_ip}
@@ -235,7 +240,7 @@ class Survey:
             "storage": describe_storage(fields, dovecot),
             "system_users": sorted(set(self.run("doveadm user *").split()) & {account.pw_name for account in pwd.getpwall()}),
             # The parent directories' permissions may be all that protects a key.
-            "named_paths": sorted({*files, *parents}),
+            "named_paths": files + list_parents(files + self.module.params["paths"]),
             "other_paths": sorted({*web_content, *self.list_unpackaged(directories)}),
             "missing_paths": [path for path in self.module.params["paths"] if not os.path.exists(path)],
             "sqlite_files": [path for path in files if is_sqlite(path)],
@@ -249,6 +254,7 @@ class Survey:
             "apache_certificates": {path: self.list_certificate_names(read_settings([path])) for path in find(*APACHE_SETTINGS)},
             "certbot_lineages": [pathlib.Path(path).stem for path in find("/etc/letsencrypt/renewal/*.conf") if "/mailraft-" not in path],
             "has_chain_files": bool(re.search(r"(?m)^smtpd_tls_chain_files = \S", postfix)),
+            "has_sni": bool(re.search(r"(?m)^(local_name|tls_server_sni_maps =) +\S", dovecot + postfix)),
             "has_nginx_sites": bool(re.search(r"server_name\s+[^_\s]|fastcgi_pass|proxy_pass|ssl_certificate", nginx_sites)),
             "cron_files": self.list_unpackaged(find("/etc/cron.d/*", "/etc/cron.*ly/*", "/var/spool/cron/crontabs/*")),
             "foreign_packages": re.findall(r"(?m)^([^/\s]+)/", self.run("apt list", foreign)),

@@ -41,7 +41,7 @@ def survey(changes):
         "machine_id": "id-" + name, "hostname": name, "fqdn": name + ".example.org", "release": "13", "stage": "new", "cluster": "",
         "todo": {}, "configured_tunnel": "", "services": {}, "storage": {}, "has_chain_files": False, "has_imaps": False,
         "configured_address": "", "floating_ip": "", "has_firewall": False, "has_nginx_sites": False, "apache_certificates": {},
-        "is_floating_ip_taken": False, "mariadb": NO_MARIADB, "is_redis_replicated": False, **changes.get(name, {}),
+        "has_sni": False, "is_floating_ip_taken": False, "mariadb": NO_MARIADB, "is_redis_replicated": False, **changes.get(name, {}),
     } for n, name in enumerate(NAMES, 11)}
 
 
@@ -145,6 +145,11 @@ class PlanTest(unittest.TestCase):
         got = plan(hosts, confirm=["dropped-names"], **CERTIFICATE)
         self.assertEqual((got["problems"], got["apache_sites"]), ([], ["b"]))
         self.assertIn("cover old.example.org keep those", got["notes"][0])
+
+    def test_sni(self):
+        got = plan(source(certificate_names=["mail.example.org"], has_sni=True), **CERTIFICATE)
+        self.assertEqual(got["problems"], [])
+        self.assertIn("local_name", got["notes"][0])
 
     def test_confirmations(self):
         got = plan({}, confirm=["public", "sqlite"], confirm_once="send-stale")
