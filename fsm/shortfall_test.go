@@ -313,3 +313,19 @@ func TestFailoverMonitorsManualRequest(t *testing.T) {
 		}
 	}
 }
+
+// A copy doesn't catch up just because its lag setting was lowered.
+func TestLoweringLagDoesNotSkipMail(t *testing.T) {
+	for _, exceptions := range []string{
+		"",
+		"healthy=anna@example.test except=bob@example.test:-1m",
+		"healthy=bob@example.test except=anna@example.test:-1m",
+	} {
+		n := newDefaultPair(t)
+		n.run("database put DB1 b=lmtp://two:24 lag=12h")
+		n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+		n.at("16:00")
+		n.run("database report DB1 b=0s "+exceptions, "database put DB1 b=lmtp://two:24", "activate DB1 b")
+		n.wantResentTo("A", "anna@example.test")
+	}
+}

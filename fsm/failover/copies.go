@@ -55,6 +55,13 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	if r := checkCopy(t, &e.Database, c); r != nil {
 		return r
 	}
+	if c.Lag < old.Lag && c.Name != e.Active && c.Addr == old.Addr {
+		keepsTime := c.DataThrough == old.DataThrough
+		backdate(old, e.ReplicationOf(c.Name), old.Lag.Std()-c.Lag.Std())
+		if keepsTime {
+			c.DataThrough = old.DataThrough
+		}
+	}
 	if c.DataThrough != old.DataThrough {
 		previous := old.DataThrough
 		if c.Addr != old.Addr {
@@ -79,6 +86,26 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	}
 	*old = c
 	return nil
+}
+
+// backdate moves all of a passive copy's data-through times back by d, to make
+// up for lowering its lag by d. A failover subtracts the current lag, but the
+// copy stays as far behind as before until replication has caught up.
+func backdate(c *tables.Copy, r *tables.Replication, d time.Duration) {
+	times := []*mail.Time{&c.DataThrough, &r.HealthyThrough, &r.EnabledThrough}
+	for i := range r.Progress {
+		times = append(times, &r.Progress[i].DataThrough)
+	}
+	if x := r.Exceptions; x != nil {
+		times = append(times, &x.Earliest)
+		for i := range x.Named {
+			times = append(times, &x.Named[i].Through)
+		}
+	}
+
+	for _, through := range times {
+		*through = max(through.Add(-d), 0) // an unknown time stays zero
+	}
 }
 
 // removeCopies removes the named copies. It rejects an attempt to remove the
