@@ -173,6 +173,26 @@ func TestOldReportDoesNotUndoRevert(t *testing.T) {
 	n.wantResentTo("A", "anna@example.test")
 }
 
+// The time that a failed run repeats must not undo an administrator's notice
+// that the copy was restored from a backup.
+func TestFailedRunDoesNotUndoManualTime(t *testing.T) {
+	for _, correction := range []string{"database report DB1 b=-6h", "database put DB1 b=lmtp://two:24 data-through=-6h"} {
+		n := newDefaultPair(t)
+		n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+		n.at("16:00")
+		report := command.DatabaseChange{Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "b", DataThrough: n.now}}}
+		report.Run.SupportsSwitchover = true
+		n.must(command.KindDatabase, report)
+
+		n.run(correction)
+		report.Failures, report.Failed = 1, []tables.FailedMailbox{{Mailbox: tables.AllMailboxes, Error: "cannot connect"}}
+		n.must(command.KindDatabase, report)
+
+		n.run("activate DB1 b")
+		n.wantResentTo("A", "anna@example.test")
+	}
+}
+
 // A run that failed entirely hasn't looked at the copy, so it can't show that
 // damage is gone, even with a time that the cluster hasn't seen yet.
 func TestFailedRunDoesNotUndoDamage(t *testing.T) {

@@ -34,6 +34,7 @@ import (
 //  5. A report may list exceptions, which are mailboxes that are behind. Its
 //     time then only applies to the other, healthy mailboxes. See
 //     exceptions.go.
+//  6. A run that failed as a whole can't advance the healthy mailboxes' time.
 //
 // A live copy is also considered in sync as of its last successful health
 // check. See health.go.
@@ -101,6 +102,11 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		case r.IsDamaged: // a repeated time predates the damage
 			entry.DataThrough = 0
 		}
+		// A failed run repeats earlier results, which an administrator may have
+		// corrected since, for example after restoring the copy.
+		if hasRunFailed {
+			entry.DataThrough = min(entry.DataThrough, latestThrough(*target, r))
+		}
 
 		switch {
 		// Don't set a data-through time if the report has none or the copy was
@@ -133,6 +139,14 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 
 	recordMissingMailboxes(&e.Database, c)
 	return nil
+}
+
+// latestThrough returns the data-through time of c's most up-to-date mailboxes.
+func latestThrough(c tables.Copy, r *tables.Replication) mail.Time {
+	if r.Exceptions != nil {
+		return r.HealthyThrough
+	}
+	return c.DataThrough
 }
 
 // recordMissingMailboxes stores a report's findings about mailboxes that one or
