@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"mailraft/fsm/command"
@@ -65,7 +64,7 @@ func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (direct
 // DomainWarnings returns a warning for each domain whose mail c would cut off.
 // This happens if c removes the domain, or switches it to relaying everything,
 // while the directory still lists addresses in it. It also happens if c removes
-// a relay domain and leaves its queued mail without a next hop.
+// a relay domain while mail is queued for its next hop.
 func DomainWarnings(t tables.Tables, c command.Directory) (warnings []string) {
 	after := DomainsAfter(t, c)
 	counts := map[string]*addressCount{} // by domain key, for domains that lose their address list
@@ -79,9 +78,9 @@ func DomainWarnings(t tables.Tables, c command.Directory) (warnings []string) {
 		old, exists := t.Domain(key)
 		updated, remains := after(key)
 		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
-		if isRemovedRelay && wouldStrandMail(t, old, c.Domains, after) {
+		if isRemovedRelay && mayStrandMail(t, old) {
 			warnings = append(warnings, fmt.Sprintf(
-				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
+				"domain %s: mail queued for its next hop %s may be stuck until the domain is added back",
 				name, old.NextHop))
 		}
 		losesList := old.CanListAddresses() && !updated.CanListAddresses()
@@ -165,10 +164,11 @@ func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.
 	}
 }
 
-// wouldStrandMail reports whether removing relay domain d would leave queued
-// mail without a next hop. written lists the domains that the change adds or
-// updates, and after looks up a domain as it will be after the change.
-func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Domain, after func(string) (directory.Domain, bool)) bool {
+// mayStrandMail reports whether removing relay domain d may leave queued mail
+// without a route. Mail needs its own domain's entry even if other domains have
+// the same next hop. We can't afford to read the queued messages, so mail for
+// those other domains counts too.
+func mayStrandMail(t tables.Tables, d directory.Domain) bool {
 	// With MX routing ("mx:"), each recipient domain has its own next hop, such
 	// as "mx:example.org", so other domains that use "mx:" don't share d's. The
 	// default route ("*") covers all unlisted domains, so we assume that any
@@ -179,13 +179,9 @@ func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Do
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
 		})
 	}
-	// Any other next hop can be shared, and stays in use if a remaining domain has it.
-	for _, other := range append(slices.Collect(t.Domains()), written...) {
-		if x, ok := after(other.Key()); ok && x.NextHop == d.NextHop {
-			return false
-		}
-	}
-	return hasQueued(t, func(queue mail.QueueKey) bool { return queue == mail.QueueRelay.Key(d.NextHop) })
+
+	relayQueue := mail.QueueRelay.Key(d.NextHop)
+	return t.HasParked(relayQueue) || hasQueued(t, func(queue mail.QueueKey) bool { return queue == relayQueue })
 }
 
 // hasQueued reports whether any queue that satisfies match contains messages.
