@@ -66,7 +66,9 @@ func NeedsDelayWarning(m *tables.Message, p *params.Params, now mail.Time) bool 
 func addDelayWarnings(m *tables.Message, cutoff mail.Time) (added bool) {
 	isLate := m.Active() && m.Accepted <= cutoff
 	// Quarantined mail often has a forged sender, so a warning would be backscatter.
-	if !isLate || m.SuppressesDSN() || m.IsSuspended(tables.ByFilter) {
+	// A piece that isn't queued yet may belong to a quarantined message.
+	mayBeQuarantined := m.IsSuspended(tables.ByFilter) || m.Status == tables.StatusPiece
+	if !isLate || m.SuppressesDSN() || mayBeQuarantined {
 		return false
 	}
 

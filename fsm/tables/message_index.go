@@ -57,8 +57,9 @@ func (m *Message) Indexes() []Key {
 	if m.Fields.MessageID != "" {
 		keys = append(keys, MessageIDPrefix(m.Fields.MessageID).ID(m.ID))
 	}
-	// Make any pending DSN due at once (time 0), unless the message is poison.
-	if m.NeedsDSN() && !m.IsSuspended(AsPoison) {
+	// Make any pending DSN due at once (time 0), unless the message is poison or
+	// quarantined.
+	if m.NeedsDSN() && !m.IsSuspended(AsPoison) && !m.IsSuspended(ByFilter) {
 		keys = append(keys, Tab(TabDue).Member(m.Primary).Queue(mail.DSNQueue).Time(0).ID(m.ID))
 	}
 	if m.Request != 0 { // request m.Request created m as a resubmission of m.Origin
