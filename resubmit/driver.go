@@ -25,8 +25,7 @@ import (
 //
 // A request's next batch must pass three checks:
 //
-//  1. No member is under back pressure. Requests that are still retrying queued
-//     mail are exempt.
+//  1. It isn't suspended (see Driver.applyBackPressure).
 //  2. The request's congestion window allows it (see Driver.windowAllows).
 //  3. Both the cluster-wide rate limit and the request's own limit allow it.
 //
@@ -48,7 +47,7 @@ const (
 // is resubmitted on behalf of unavailable members.
 type Request struct {
 	ID                  uint64
-	ForActivation       bool // created by an activation, such as a failover
+	IsAutomatic         bool // created by an activation or a remount, to restore mail that users are missing
 	ForHelpdesk         bool // created by a helpdesk user for one mailbox; has the lowest priority
 	Rate                int  // messages per second; if 0, only the cluster-wide limit applies
 	Suspended           bool
@@ -87,8 +86,8 @@ type Requests interface {
 }
 
 // Driver advances resubmit requests, one batch at a time, for one Raft term.
-// Requests created by activations go first and helpdesk requests last, with the
-// oldest first in each class.
+// Automatic requests go first and helpdesk requests last, with the oldest first
+// in each class.
 type Driver struct {
 	requests Requests
 	pressure func() (Level, string)
@@ -98,6 +97,9 @@ type Driver struct {
 	totalLimiter rateLimiter // shared by all requests
 	window       window
 	pacers       map[uint64]*pacer // by request ID; only cleared when no request is open
+	// wasSuspended holds the IDs of the requests that have been suspended at
+	// some point during the current period of back pressure.
+	wasSuspended map[uint64]bool
 }
 
 // pacer holds the Driver's pacing state for one request.
@@ -112,12 +114,13 @@ type pacer struct {
 // highest back pressure level of any member, and the reason for it.
 func NewDriver(r Requests, pressure func() (Level, string), log hclog.Logger) *Driver {
 	return &Driver{
-		requests: r,
-		pressure: pressure,
-		log:      log,
-		started:  time.Now(),
-		window:   window{size: minWindow},
-		pacers:   map[uint64]*pacer{},
+		requests:     r,
+		pressure:     pressure,
+		log:          log,
+		started:      time.Now(),
+		window:       window{size: minWindow},
+		pacers:       map[uint64]*pacer{},
+		wasSuspended: map[uint64]bool{},
 	}
 }
 
@@ -159,13 +162,6 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	if err := d.applyBackPressure(ctx, list, level, reason); err != nil {
 		return idleInterval, err
 	}
-	// list doesn't reflect the changes just made, so a resumed request waits
-	// for the next call, and newly suspended ones must be filtered out here.
-	if level >= Medium {
-		// Only keep the requests that are retrying queued mail, since that
-		// shortens the queue.
-		list = slices.DeleteFunc(list, func(q Request) bool { return !q.RetriesQueued })
-	}
 
 	now := time.Now()
 	d.totalLimiter.refill(now, rate)
@@ -176,18 +172,27 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	return 0, d.advance(ctx, next, now)
 }
 
-// applyBackPressure suspends requests while level is Medium or higher, and
-// resumes them once it drops. Requests that are only retrying queued mail
-// aren't suspended. A new leader doesn't resume anything until every member has
-// had time to report its level.
+// applyBackPressure suspends manual requests while level is Medium or higher,
+// and marks them as Suspended in list. It resumes them once the level drops,
+// but a new leader first gives every member time to report its level.
+//
+// Automatic requests are exempt, since the member under pressure may be the one
+// that users have just left because its disk is full. A request is only
+// suspended once, so that an administrator can overrule us by resuming it.
 func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Level, reason string) error {
 	suspend := level >= Medium
+	if !suspend {
+		clear(d.wasSuspended)
+	}
 	if !suspend && time.Since(d.started) < pressureGracePeriod {
 		return nil
 	}
 
-	for _, q := range list {
-		mustSuspend := suspend && !q.Suspended && !q.RetriesQueued
+	for i, q := range list {
+		if suspend && q.Suspended {
+			d.wasSuspended[q.ID] = true
+		}
+		mustSuspend := suspend && !q.IsAutomatic && !d.wasSuspended[q.ID]
 		mustResume := !suspend && q.SuspendedByPressure
 		if !mustSuspend && !mustResume {
 			continue
@@ -197,6 +202,7 @@ func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Le
 		if err != nil && !isRejection(err) {
 			return fmt.Errorf("apply back pressure to request %d: %w", q.ID, err)
 		}
+		list[i].Suspended = suspend
 		if err == nil && suspend {
 			d.log.Info("resubmit request suspended because of back pressure", "request", q.ID, "reason", reason)
 		} else if err == nil {
@@ -217,7 +223,7 @@ func isRejection(err error) bool {
 func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Duration) {
 	rank := func(q Request) int {
 		switch {
-		case q.ForActivation:
+		case q.IsAutomatic:
 			return 0
 		case q.ForHelpdesk:
 			return 2

@@ -263,7 +263,7 @@ func TestRequestPriority(t *testing.T) {
 		r.rate = 1000
 		ids := []uint64{7, 3, 1, 5, 9}
 		for _, id := range ids {
-			r.add(id, 1000, func(q *testRequest) { q.ForActivation, q.ForHelpdesk = id >= 7, id == 1 })
+			r.add(id, 1000, func(q *testRequest) { q.IsAutomatic, q.ForHelpdesk = id >= 7, id == 1 })
 		}
 		notReady := r.add(11, 1000, func(q *testRequest) { q.Ready = false })
 		suspended := r.add(13, 1000, func(q *testRequest) { q.Suspended = true })
@@ -322,25 +322,49 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 		checkNear(t, "before", before, 2000, 100)
 
 		r.set(func() { r.level = Medium })
-		retrying := r.add(4, 1000, func(q *testRequest) { q.RetriesQueued, q.skip, q.queued = true, 500, 500 })
 		sleep(time.Minute)
 		checkNear(t, "under pressure", r.messages(1), before, 10)
-		r.set(func() {
-			if retrying.left != 500 {
-				t.Errorf("retried %d queued messages under back pressure, want 500", 1000-retrying.left)
-			}
-			if retrying.messages != 0 || !retrying.SuspendedByPressure {
-				t.Errorf("request was not suspended after retrying its queued mail: %+v", retrying)
-			}
-			delete(r.requests, 4)
-		})
 
 		r.set(func() { r.level = High })
 		sleep(time.Minute)
 		r.set(func() { r.level = Normal })
 		sleep(10 * time.Second)
 		checkNear(t, "afterwards", r.messages(1), before+1000, 100)
-		r.checkSuspends(t, "20s 1 true disk", "20s 4 true disk", "2m20s 1 false disk")
+		r.checkSuspends(t, "20s 1 true disk", "2m20s 1 false disk")
+	})
+}
+
+// The old active server's disk may stay full long after the failover.
+func TestBackPressureDoesNotStopAutomaticRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestRequests()
+		r.level = High
+		r.add(1, 1000, func(q *testRequest) { q.IsAutomatic, q.RetriesQueued, q.skip, q.queued = true, true, 500, 500 })
+		r.drive(t)
+		sleep(time.Minute)
+		if n := r.messages(1); n != 500 {
+			t.Errorf("created %d messages, want 500", n)
+		}
+		r.checkSuspends(t)
+	})
+}
+
+func TestAdministratorOverrulesBackPressure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestRequests()
+		r.rate, r.level = 100, Medium
+		q := r.add(1, 100_000)
+		r.drive(t)
+		sleep(10 * time.Second)
+		r.set(func() { q.Suspended, q.SuspendedByPressure = false, false })
+		sleep(10 * time.Second)
+		checkNear(t, "after resuming", r.messages(1), 1000, 100)
+
+		r.set(func() { r.level = Normal })
+		sleep(10 * time.Second)
+		r.set(func() { r.level = Medium })
+		sleep(time.Second)
+		r.checkSuspends(t, "0s 1 true disk", "30s 1 true disk")
 	})
 }
 

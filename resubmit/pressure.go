@@ -8,14 +8,14 @@ import (
 
 // Back pressure slows a member down before it runs out of disk space or memory,
 // or its queue grows without bound. This file converts measurements into
-// pressure levels. Resubmission is the least urgent work, so it's stopped
-// first.
+// pressure levels. Manual resubmission is the least urgent work, so it's
+// stopped first.
 
 // Level is the severity of back pressure.
 type Level int
 
-// Back pressure levels. Resubmission is suspended at Medium and above. At High,
-// the member also stops accepting new mail.
+// Back pressure levels. Manual resubmit requests are suspended at Medium and
+// above. At High, the member also stops accepting new mail.
 const (
 	Normal Level = iota
 	Medium

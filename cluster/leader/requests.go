@@ -40,9 +40,9 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 			continue
 		}
 		list = append(list, resubmit.Request{
-			ID: r.ID,
+			ID:          r.ID,
+			IsAutomatic: r.IsAutomatic(),
 			// OwnMail is set on all requests from the helpdesk role.
-			ForActivation:       r.Activation != 0,
 			ForHelpdesk:         r.OwnMail,
 			Rate:                r.Rate,
 			Suspended:           r.State == tables.RequestSuspended,

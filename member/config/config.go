@@ -84,7 +84,7 @@ type HTTP struct {
 // resubmission, and finally we reject all new mail.
 type Disk struct {
 	MinSpace    string `toml:"space-min"`    // new mail is rejected below this; default 1GiB
-	SpaceMedium string `toml:"space-medium"` // resubmission pauses below this; default twice space-min
+	SpaceMedium string `toml:"space-medium"` // manual resubmission pauses below this; default twice space-min
 	MinBytes    int64  `toml:"-"`            // parsed from MinSpace
 	MediumBytes int64  `toml:"-"`            // parsed from SpaceMedium
 }
