@@ -162,6 +162,9 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	if err := d.applyBackPressure(ctx, list, level, reason); err != nil {
 		return idleInterval, err
 	}
+	if level == Normal {
+		ignoreDeferred(list)
+	}
 
 	now := time.Now()
 	d.totalLimiter.refill(now, rate)

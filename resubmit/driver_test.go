@@ -229,6 +229,27 @@ func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 	})
 }
 
+// A failover's request starts with the backlog of a broken mailbox, and must
+// get past it. Under back pressure, it must not fill the queue instead.
+func TestAutomaticRequestGetsPastDeferringMailbox(t *testing.T) {
+	for level, want := range map[Level]int{Normal: 100, Medium: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			const backlog = 2 * maxWindow
+			r := newTestRequests()
+			r.level = level
+			r.add(1, 100, func(q *testRequest) {
+				q.IsAutomatic = true
+				q.sentBefore, q.Pending, q.Deferred = backlog, backlog, backlog
+			})
+			r.drive(t)
+			sleep(2 * maxStall)
+			if n := r.messages(1); n != want {
+				t.Errorf("%s pressure: created %d messages, want %d", level, n, want)
+			}
+		})
+	}
+}
+
 func TestFewMessagesForAServerThatAcceptsNone(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
