@@ -349,3 +349,25 @@ func TestLoweringLagDoesNotSkipMail(t *testing.T) {
 		n.wantResentTo("A", "anna@example.test")
 	}
 }
+
+// A shadow request can end days before its parent, but the status promises to
+// retain its unrestored mail based on when the parent ended.
+func TestShadowRequestIsDeletedWithItsParent(t *testing.T) {
+	n := newDefaultPair(t)
+	n.run("database report DB1 b=0s")
+	n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+	n.delivered("B", "10:31", "m2", "m3", "bob@example.test")
+	n.crash("m1")
+	n.run("advance 4h", "activate DB1 b", "until resubmit 1")
+	n.run("report m2 A-again1 0=failed@b/2", "report m2 B-again1 0=deferred+1h@b/2")
+	n.run("advance 47h", "report m2 B-again1 0=delivered@b/2", "discard m2", "discard m3")
+
+	n.run("advance 29d", "until expire", "until expire")
+	if n.held("DB1") == "" || !n.warnsOfMissingMail() {
+		t.Errorf("the mail or its warning is gone a day early:\n%s", n.run("dump requests"))
+	}
+	n.run("advance 1d", "until expire", "until expire")
+	if n.held("DB1") != "" || n.warnsOfMissingMail() {
+		t.Errorf("the mail or its warning remains after the retention:\n%s", n.run("dump requests"))
+	}
+}

@@ -11,7 +11,7 @@ import (
 // the entry, and write it back at the end.
 type RequestEdit struct {
 	*Request
-	storedIndex Key // the stored row's key in the index of open or ended requests; nil if the request is new
+	storedIndex Key // the stored row's IndexKey; nil if it has none, or if the request is new
 	storedRow   []byte
 }
 
@@ -55,15 +55,19 @@ func (t *Tx) NewRequest(r Request) *RequestEdit {
 	return t.EditedRequests[r.ID]
 }
 
-// DropRequest deletes a request, if it exists. It must not be called for a
-// request created by the current log entry, which has no stored index key to
-// delete yet.
+// DropRequest deletes a request and its shadow requests, if it exists.
 func (t *Tx) DropRequest(id uint64) {
 	r := t.EditRequest(id)
 	if r == nil {
 		return
 	}
-	t.Delete(r.storedIndex)
+	for _, child := range r.Children {
+		t.DropRequest(child)
+	}
+
+	if r.storedIndex != nil {
+		t.Delete(r.storedIndex)
+	}
 	t.Delete(Tab(tabRequest).U64(id))
 	t.markIncomplete(r.Request, false /* isIncomplete */)
 	delete(t.EditedRequests, id)
@@ -96,7 +100,9 @@ func (t *Tx) SaveRequest(r *RequestEdit) {
 		if r.storedIndex != nil {
 			t.Delete(r.storedIndex)
 		}
-		t.Set(k, nil)
+		if k != nil {
+			t.Set(k, nil)
+		}
 	}
 	// Index the request as incomplete if users may still be missing mail.
 	// Package safetynet uses this index to decide which mail to retain.
