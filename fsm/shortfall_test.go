@@ -371,3 +371,26 @@ func TestShadowRequestIsDeletedWithItsParent(t *testing.T) {
 		t.Errorf("the mail or its warning remains after the retention:\n%s", n.run("dump requests"))
 	}
 }
+
+// The same goes for mail that the new copy keeps deferring, but only if a
+// failover relies on it.
+func TestManualRequestIsOverdueOnlyAfterFailover(t *testing.T) {
+	for _, remedy := range []string{"report m1 A-again1 0=delivered@b/2", "request cancel 1 dismiss"} {
+		n := newDefaultPair(t)
+		n.delivered("A", "10:30", "m1", "m2", "anna@example.test")
+		n.run("request add DB1", "until resubmit 1", "advance 2h")
+		if n.warnsOfMissingMail() {
+			t.Errorf("warning before the failover:\n%s", n.run("dump requests"))
+		}
+
+		n.run("activate DB1 b", "until resubmit 2", "report m1 A-again1 0=deferred+1h@b/2", "advance 1h")
+		if !n.warnsOfMissingMail() {
+			t.Errorf("no warning:\n%s", n.run("dump requests"))
+		}
+
+		n.run(remedy)
+		if n.warnsOfMissingMail() {
+			t.Errorf("warning after %q:\n%s", remedy, n.run("dump requests"))
+		}
+	}
+}

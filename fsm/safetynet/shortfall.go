@@ -46,9 +46,15 @@ func (s Shortfall) Exists() bool {
 }
 
 // isMonitored reports whether r can have a shortfall. A manual request only
-// does if it failed to deliver mail that an automatic one relied on.
+// does if an automatic one relies on it for mail that failed or is still queued.
 func isMonitored(t tables.Tables, r *tables.Request) bool {
-	return r.Parent == 0 && (r.IsAutomatic() || slices.Contains(slices.Collect(t.IncompleteRequestIDs()), r.ID))
+	if r.Parent != 0 {
+		return false
+	}
+	if r.IsAutomatic() || slices.Contains(slices.Collect(t.IncompleteRequestIDs()), r.ID) {
+		return true
+	}
+	return slices.ContainsFunc(withChildren(t, *r), func(part tables.Request) bool { return part.Counts.Awaited > 0 })
 }
 
 // ComputeShortfall returns the combined shortfall of a request and its shadow
@@ -68,6 +74,9 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 		if r.Counts.Unrestored > 0 {
 			s.addFailed(t, r.ID, mailboxes)
 		}
+		if isOverdue {
+			s.Queued += r.Counts.Awaited
+		}
 		if !root.IsAutomatic() {
 			continue
 		}
@@ -76,9 +85,6 @@ func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Sh
 		// on the copy has the mail delivered until then.
 		s.Gaps = append(s.Gaps, subtractInterval(r.Gaps, 0, root.Copied.Before)...)
 		s.Aliases = append(s.Aliases, r.Aliases...)
-		if isOverdue {
-			s.Queued += r.Counts.Awaited
-		}
 	}
 
 	// Only root can have unsent mail, since its shadow requests just keep

@@ -25,6 +25,7 @@ type outcomes struct {
 	// The remaining fields count recipients, like those of RequestCounts. Each
 	// one that was sent is delivered, failed or still pending.
 	sent, delivered, duplicates, stored, failed, deferred, unrestored, awaited int
+	needed                                                                     int // subset of awaited that has IsNeeded set
 }
 
 // outcomes returns m's contribution, or the zero value if m isn't a resubmission.
@@ -57,6 +58,9 @@ func (m *Message) outcomes() (o outcomes) {
 			// overdue.
 			if !rc.IsReplicated {
 				o.awaited++
+			}
+			if rc.IsNeeded {
+				o.needed++
 			}
 		case Delivered:
 			o.delivered++
@@ -98,8 +102,12 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Stored += now.stored - before.stored
 	c.Failed += now.failed - before.failed
 	c.Unrestored += now.unrestored - before.unrestored
-	c.Awaited += now.awaited - before.awaited
 	c.Deferred += now.deferred - before.deferred
+	if r.IsAutomatic() {
+		c.Awaited += now.awaited - before.awaited
+	} else {
+		c.Awaited += now.needed - before.needed
+	}
 
 	// r.ServedBy counts recipients by the member that sends to them. If the
 	// message has a new primary server, move its pending recipients to that
