@@ -44,6 +44,7 @@ type storeTest struct {
 	text     string    // the server's most recent reply
 	since    time.Time // when result last changed
 	lastSent time.Time // when the most recent completed attempt started
+	timedOut bool      // that attempt got no reply within testTimeout
 }
 
 type testKey struct{ database, addr, mailbox string }
@@ -151,6 +152,7 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) {
 	test.result = result
 	test.text = text
 	test.lastSent = sent
+	test.timedOut = result == TestRejected && time.Since(sent) >= testTimeout
 }
 
 // addTestResult updates f with the result of t's test message, if any, which
@@ -169,7 +171,7 @@ func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 	// make us fail over for nothing.
 	activeRejectedSince := activeTest != nil && activeTest.lastSent.After(test.since)
 	if t.Active || activeRejectedSince {
-		f.Test = test.result
+		f.Test, f.TestTimedOut = test.result, test.timedOut
 	}
 	hasFailed := t.Active && test.result == TestRejected
 	hasNotRecovered := t.NeedsTest && test.result != TestStored

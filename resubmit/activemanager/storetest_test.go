@@ -228,6 +228,42 @@ func TestNoFailoverUnlessTestMessageIsRejected(t *testing.T) {
 	}
 }
 
+// An overloaded server takes too long for the test message, but keeps storing
+// mail. It's only replaced once it stops doing so.
+func TestSlowServerIsNotFailedOver(t *testing.T) {
+	for _, interval := range []time.Duration{3 * time.Second, 25 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			s := startSite(t, "b")
+			s.setResult(testHangs, "a")
+			for range 3 * time.Minute / interval {
+				s.change(func() {
+					hanging := mail.StorageSign{At: s.now() + 1, Mailbox: "anna", Text: "no reply to a delivery attempt"}
+					s.signs[1] = []mail.StorageSign{{At: s.now(), Stored: true}, hanging}
+				})
+				sleep(interval)
+				s.expect("a, dead:")
+			}
+
+			sleep(5 * time.Minute)
+			s.expect("b, dead: a")
+		})
+	}
+}
+
+// A full disk doesn't stop Sieve scripts from discarding mail successfully.
+func TestAcceptedMailDoesNotOutweighRejectedTest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSite(t, "b")
+		s.setResult(TestRejected, "a")
+		s.deferMail(1, "anna")
+		for range 6 {
+			sleep(10 * time.Second)
+			s.change(func() { s.signs[2] = []mail.StorageSign{{At: s.now(), Stored: true}} })
+		}
+		s.expect("b, dead: a")
+	})
+}
+
 func TestBrokenMailboxDoesNotDelayAFailover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSite(t, "b")

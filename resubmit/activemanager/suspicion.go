@@ -21,9 +21,11 @@ import (
 //   - Testing. The database is listed in Suspects, which tells the members to
 //     send test messages. It's removed once a member reports that its message
 //     was stored or that the test was inconclusive, for example because the
-//     test mailbox is full. Until then, testing continues, even if the copy
-//     stores other mail. Starting a test also starts a backoff, which delays
-//     the next one.
+//     test mailbox is full. It's also removed if the test times out but the
+//     copy has stored other mail, because the server is then merely slow.
+//     Other mail doesn't outweigh an explicit rejection, since a Sieve script
+//     can accept mail without storing it. Starting a test also starts a
+//     backoff, which delays the next one.
 //   - Warning the administrator. If the rejection was temporary, or the test
 //     message is rejected too, a Suspicion is shown in the status report.
 //     Permanent rejections alone don't produce one, since they may come from a
@@ -50,9 +52,10 @@ type Suspicion struct {
 // storing mail. It starts afresh with each activation.
 type storageCheck struct {
 	Suspicion
-	activation uint64
-	storedAt   mail.Time // when the copy last stored a message or was activated
-	testing    bool      // members should be sending test messages
+	activation       uint64
+	storedAt         mail.Time // when the copy last stored a message or was activated
+	testing          bool      // members should be sending test messages
+	storedBeforeTest mail.Time // storedAt when testing last started
 	// Rejections for one mailbox and for several back off separately, so that
 	// one broken mailbox can't delay the test when the whole server fails.
 	oneMailbox, manyMailboxes testBackoff
@@ -102,11 +105,13 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	// counts as a delivery made now. A member keeps reporting its result until
 	// it learns that the database has left Suspects, and then clears v.Test.
 	var signs []mail.StorageSign
+	hasTimedOut := false
 	for _, v := range m.votes[copyKey{database: d.Name, copy: d.Active}] {
 		if !v.isCurrent(s, active, now) {
 			continue
 		}
 		signs = append(signs, v.Signs...)
+		hasTimedOut = hasTimedOut || v.TestTimedOut
 		if v.Test == TestStored {
 			signs = append(signs, mail.StorageSign{At: s.Now, Stored: true})
 		}
@@ -115,8 +120,13 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 		}
 	}
 
+	// Failing over wouldn't help an overloaded server, because the load would
+	// follow the users. Ending the test withdraws the members' votes against it.
+	isStoredSinceTest := func(sign mail.StorageSign) bool { return sign.Stored && sign.At > check.storedBeforeTest }
+	isSlow := hasTimedOut && slices.ContainsFunc(signs, isStoredSinceTest)
+
 	tally := m.countVotes(s, d.Name, active, now)
-	check.TestRejected = tally.unwritable
+	check.TestRejected = tally.unwritable && !isSlow
 	hasRejections := check.applySigns(signs, s.Now)
 	check.Text = cmp.Or(check.Text, tally.failureText)
 
@@ -124,8 +134,11 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	if check.SeveralMailboxes {
 		backoff = &check.manyMailboxes
 	}
-	if hasRejections && !check.testing {
-		check.testing = backoff.tryStart()
+	switch {
+	case isSlow:
+		check.testing = false
+	case hasRejections && !check.testing && backoff.tryStart():
+		check.testing, check.storedBeforeTest = true, check.storedAt
 	}
 }
 

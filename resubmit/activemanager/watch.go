@@ -71,6 +71,8 @@ type Finding struct {
 	// Test says whether a test message was stored, rejected or inconclusive.
 	// It's empty if there's no result to report.
 	Test TestResult `json:"test,omitempty"`
+	// TestTimedOut is set if Test is TestRejected for lack of a reply.
+	TestTimedOut bool `json:"test_timed_out,omitempty"`
 	// Signs is Target.Signs. It's omitted if the probe failed. Like Text, it's
 	// also omitted once the report exceeds maxTextsPerReport.
 	Signs []mail.StorageSign `json:"signs,omitempty"`
