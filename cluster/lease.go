@@ -157,6 +157,9 @@ type Heartbeat struct {
 	LastLease time.Duration `cbor:"-"` // when the member was last granted a lease; 0 if not in this term
 	Lag       uint64        `cbor:"-"` // number of entries the member has yet to apply
 	Stalled   bool          `cbor:"-"` // the member is applying entries too slowly to be granted a lease
+	// Restarts holds when we noticed the member's last two restarts, oldest
+	// first. An element is 0 if there haven't been that many in this term.
+	Restarts [2]time.Duration `cbor:"-"`
 }
 
 // leaseResponse is the leader's response to a Heartbeat. It contains either a

@@ -165,6 +165,24 @@ func TestOverdueCountsFromComingUp(t *testing.T) {
 	}
 }
 
+func TestLastTwoRestartsAreRecorded(t *testing.T) {
+	g := newTermLeases(0, nil)
+	for i, step := range []struct {
+		starts uint64
+		want   [2]time.Duration
+	}{
+		{starts: 7},
+		{starts: 8, want: [2]time.Duration{0, 2 * second}},
+		{starts: 8, want: [2]time.Duration{0, 2 * second}},
+		{starts: 9, want: [2]time.Duration{2 * second, 4 * second}},
+	} {
+		g.recordHeartbeat(Heartbeat{Member: 1, Starts: step.starts}, 0, time.Duration(i+1)*second, 30*second)
+		if got := g.heartbeats()[1].Restarts; got != step.want {
+			t.Errorf("heartbeat %d: Restarts = %v, want %v", i+1, got, step.want)
+		}
+	}
+}
+
 func TestBlockedMemberGetsNoLease(t *testing.T) {
 	g := newTermLeases(0, nil)
 	ticket := g.recordHeartbeat(Heartbeat{Member: 1, Applied: 1}, 1, 20*second, 30*second)

@@ -114,6 +114,10 @@ func (t *termLeases) recordHeartbeat(beat Heartbeat, index uint64, now, span tim
 	beat.At = now
 	beat.Lag = index - min(index, beat.Applied)
 	beat.Stalled = now-m.advancedAt >= leaseDuration(span) || now-m.targetSetAt >= span
+	beat.Restarts = m.heartbeat.Restarts
+	if m.heard && beat.Starts != m.heartbeat.Starts {
+		beat.Restarts = [2]time.Duration{beat.Restarts[1], now}
+	}
 	m.heartbeat, m.heard = beat, true
 	return m.blockCount
 }

@@ -80,6 +80,13 @@ func TestObserversExcludeDownMembersAndWitnesses(t *testing.T) {
 	heard := func(m1Ago time.Duration) []cluster.Heartbeat {
 		return []cluster.Heartbeat{{Member: 1, At: now - m1Ago}, {Member: 2, At: now}, {Member: 3, At: now}}
 	}
+	restarted := func(members int, secondLast time.Duration) []cluster.Heartbeat {
+		beats := heard(0)
+		for i := range members {
+			beats[i].Restarts = [2]time.Duration{secondLast, now}
+		}
+		return beats
+	}
 	for _, c := range []struct {
 		name    string
 		first   tables.Member
@@ -93,6 +100,10 @@ func TestObserversExcludeDownMembersAndWitnesses(t *testing.T) {
 		{"one is silent for failover-after", m1, heard(30 * time.Second), time.Minute, []mail.MemberID{2}},
 		{"one has not reported to a new leader", m1, heard(0)[1:], time.Second, []mail.MemberID{1, 2}},
 		{"one has never reported to this leader", m1, heard(0)[1:], time.Minute, []mail.MemberID{2}},
+		{"one has restarted once", m1, restarted(1, 0), now, []mail.MemberID{1, 2}},
+		{"one restarts occasionally", m1, restarted(1, now-5*time.Minute), now, []mail.MemberID{1, 2}},
+		{"one keeps restarting", m1, restarted(1, now-25*time.Second), now, []mail.MemberID{2}},
+		{"both keep restarting", m1, restarted(2, now-25*time.Second), now, []mail.MemberID{1, 2}},
 		{"the leader hears only itself", m1, heard(0)[1:2], time.Minute, nil},
 	} {
 		s := withVoters(c.first, m2, witness)
