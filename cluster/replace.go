@@ -139,7 +139,7 @@ func (n *Node) probeLeader(e *epoch) error {
 	// Measure our own slowness: how late we are after waking up and applying
 	// the committed entries, plus the duration of our last disk write.
 	lastOnDisk := n.raft.LastIndex()
-	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {
+	if err := n.waitForCommitted(e.ctx); err != nil {
 		return err
 	}
 	sent := n.SinceBoot()
@@ -154,6 +154,23 @@ func (n *Node) probeLeader(e *epoch) error {
 	if err == nil && n.SinceBoot()-sent > limit {
 		return errLate
 	}
+	return err
+}
+
+// waitForCommitted waits until the local state has reached the commit index,
+// unless that's a new leader's no-op entry. The no-op never reaches the state
+// machine, and nothing will follow it if the leader has stalled.
+func (n *Node) waitForCommitted(ctx context.Context) error {
+	index := n.raft.CommitIndex()
+	if applied, _ := n.cfg.Machine.Applied(); applied >= index {
+		return nil
+	}
+
+	var entry raft.Log
+	if n.raftLog.GetLog(index, &entry) == nil && entry.Type == raft.LogNoop {
+		return nil
+	}
+	_, err := n.waitApplied(ctx, index)
 	return err
 }
 

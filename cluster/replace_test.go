@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"mailraft/internal/await"
 )
 
@@ -63,6 +65,30 @@ func TestDegradedLeaderIsReplacedOnce(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The new leader's disk freezes between Raft's no-op and the opening entry, so
+// the followers' commit index stays at the no-op.
+func TestLeaderThatCannotOpenItsTermIsReplaced(t *testing.T) {
+	inWorld(t, 3, 1, func(w *world) {
+		old := w.leader()
+		w.proposeFor(time.Second, old)
+		next := w.followersOf(old)[0]
+		next.disk.delay.Store(int64(100 * time.Millisecond))
+		old.node.raft.LeadershipTransferToServer(raft.ServerID(next.id.String()), raft.ServerAddress(next.addr))
+		for ctx := w.timeout(time.Second); next.node.raft.State() != raft.Leader && await.Sleep(ctx, time.Millisecond); {
+		}
+		time.Sleep(50 * time.Millisecond) // the no-op is being written
+		defer next.disk.hold()()
+
+		time.Sleep(time.Second)
+		if next.node.raft.State() != raft.Leader || next.node.IsLeader() {
+			w.t.Error("the new leader didn't stall while opening its term")
+		}
+		if w.proposeFor(30*time.Second, old) == 0 {
+			w.t.Error("no entries were applied")
+		}
+	})
 }
 
 // A split vote occasionally forces a second election, so we only require the
