@@ -17,7 +17,7 @@
 //
 // A shard is a group of members that store the same mail. A member that's
 // running low on a resource such as disk space is under back pressure, which
-// first pauses resubmission and then stops it from accepting mail. See
+// first pauses manual resubmission and then stops it from accepting mail. See
 // docs/reference/glossary.md for other terms.
 //
 // Start with [Client], which sends requests to a member and returns API errors

@@ -40,7 +40,7 @@ const (
 // Back pressure levels.
 const (
 	PressureNormal = "normal"
-	PressureMedium = "medium" // resubmission is paused
+	PressureMedium = "medium" // manual resubmission is paused
 	PressureHigh   = "high"   // new mail isn't accepted
 )
 

@@ -47,13 +47,13 @@ func (e *evaluator) evaluateMemberReports() {
 	self := &e.Member
 	e.evaluateMember(self, &e.selfInfo)
 
-	// The leader delays resubmission while any member is under back pressure.
+	// The leader delays manual requests while any member is under back pressure.
 	// If the local member is under pressure itself, leave the warning to
 	// evaluatePressure, which runs for every member except a witness.
 	alreadyReported := self.Pressure.Number() != 0 && !e.selfInfo.Witness
 	if reason := e.LeaderView.RequestDelayReason; reason != "" && !alreadyReported {
-		e.warnWithKey("resubmission is delayed by back pressure",
-			"resubmission is delayed by back pressure: "+reason)
+		e.warnWithKey("manual resubmission is delayed by back pressure",
+			"manual resubmission is delayed by back pressure: "+reason)
 	}
 
 	for _, m := range e.Members {
@@ -165,7 +165,7 @@ func (e *evaluator) evaluatePressure(m *api.MemberStatus, host string) {
 	r := &m.Pressure.Resources[i]
 	amount := r.FormatAmount(r.Value)
 	limit := r.Medium
-	effect := "resubmission is delayed"
+	effect := "manual resubmission is delayed"
 	if level == api.PressureHigh {
 		limit = r.High
 		effect = "new mail is being refused"

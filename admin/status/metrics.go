@@ -131,7 +131,7 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 			continue
 		}
 		w.Gauge("pressure_level",
-			"Back pressure level: 0 normal, 1 medium (resubmission delayed), 2 high (new mail refused).",
+			"Back pressure level: 0 normal, 1 medium (manual resubmission delayed), 2 high (new mail refused).",
 			float64(slices.Index(api.PressureLevels, r.Level)), "resource", r.Name)
 		w.Gauge("pressure_value",
 			"Value that determines the level: free bytes (disk), used bytes (memory), active messages (queue).",

@@ -3,7 +3,7 @@
 // the background.
 //
 // Acting on the level is left to other packages. At the medium level, package
-// resubmit pauses resubmission. At the high level, the member's queue also
+// resubmit pauses manual requests. At the high level, the member's queue also
 // stops accepting new mail.
 package pressure
 
