@@ -132,6 +132,28 @@ func TestDovecotSetupRefusesAPairWhoseHomeIsItsMaildir(t *testing.T) {
 	d.mustSetUp()
 }
 
+func TestDovecotSetupRefusesAPairWhoseInboxHidesItsMailboxRoot(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		for23, for24 string
+		isRefused    bool
+	}{
+		"separate inbox": {for23: "maildir:~/Maildir:INBOX=~/Inbox", for24: "mail_inbox_path = DIR/mail/spool/%{user}", isRefused: true},
+		"index layout":   {for23: "mdbox:~/mdbox:LAYOUT=index", for24: "mail_driver = mdbox\nmailbox_list_layout = index", isRefused: true},
+		"inbox at root":  {for23: "maildir:~/Maildir:INBOX=~/Maildir/", for24: "mail_inbox_path = ."},
+		"inbox in root":  {for23: "maildir:~/Maildir:INBOX=~/Maildir/.INBOX", for24: "mail_inbox_path ="},
+		"mdbox":          {for23: "mdbox:~/mdbox", for24: "mail_driver = mdbox"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			out, err := startForSelfTest(t, "", byVersion("mail_location = "+c.for23, c.for24)+"\n", "").setUp()
+			if (err != nil) != c.isRefused || strings.Contains(out, "separate INBOX path") != c.isRefused {
+				t.Errorf("got %v, want refusal = %t:\n%s", err, c.isRefused, out)
+			}
+		})
+	}
+}
+
 // The hook runs as root, so the mail owner doesn't need permission to read the
 // settings.
 func TestDovecotFindsDuplicatesWithSettingsThatOnlyRootCanRead(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/userfiles"
 
 	"golang.org/x/sys/unix"
 )
@@ -149,7 +150,7 @@ func (r *testRun) perform(ctx context.Context) error {
 	if marker, _ := r.runHook(ctx, "" /* owner */, r.sandboxDir(), mailbox.OpMarker, r.fakeUser.name); !strings.Contains(marker, "2 done") {
 		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
 	}
-	return cmp.Or(r.checkLayout(ctx), r.trySendmailHook(ctx), r.tryLoginHook(ctx))
+	return cmp.Or(r.checkLayout(ctx), r.checkMailboxRoot(ctx), r.trySendmailHook(ctx), r.tryLoginHook(ctx))
 }
 
 // checkLayout returns an error if directories in the user's home count as mail
@@ -164,6 +165,26 @@ func (r *testRun) checkLayout(ctx context.Context) error {
 	home := filepath.Join(r.sandboxDir(), r.fakeUser.userdbFields["doveadm"]["home"])
 	if hasPlainName && doveadm.IsInside(home, parent) {
 		return fmt.Errorf("self-test found that %w", dovecot.ErrHomeIsMaildir)
+	}
+	return nil
+}
+
+// checkMailboxRoot returns an error unless INBOX's path leads to the directory
+// that holds the other folders. Reseeds and user removals archive that
+// directory, and would otherwise leave most of the mail in place.
+func (r *testRun) checkMailboxRoot(ctx context.Context) error {
+	var dirs []string
+	for _, folder := range []string{"INBOX", r.Expunged} {
+		out, err := r.runDoveadm(ctx, "mailbox", "path", "-u", r.fakeUser.name, "-t", string(mailbox.FolderPath), folder)
+		if err != nil {
+			return r.explain("could not locate its folders", err.Error())
+		}
+		dirs = append(dirs, strings.TrimSpace(out))
+	}
+
+	if !doveadm.IsInside(dirs[1], userfiles.MailboxRoot(dirs[0])) {
+		return errors.New("self-test found a separate INBOX path (mail_inbox_path) or LAYOUT=index (mailbox_list_layout = index), " +
+			`which a pair doesn't support; copy each mailbox to a location without that setting using "doveadm backup", then switch to it`)
 	}
 	return nil
 }
