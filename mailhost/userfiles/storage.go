@@ -86,7 +86,7 @@ func (s Storage) Archive(now time.Time) (archives []string, err error) {
 			continue
 		}
 
-		rename := os.Rename
+		rename, hidden := os.Rename, s.hiddenPathIn(dir)
 		if IsLink(dir) {
 			dir, rename = followLink(dir), renameAndRecreate
 		}
@@ -100,14 +100,24 @@ func (s Storage) Archive(now time.Time) (archives []string, err error) {
 		}
 		isDone[dir], archives = true, append(archives, archive)
 
-		// If dir was also the home, move the hidden folders back.
-		if hidden := filepath.Join(archive, hiddenDir); isDirectory(hidden) {
-			if err := errors.Join(os.MkdirAll(dir, 0o700), os.Rename(hidden, filepath.Join(dir, hiddenDir))); err != nil {
+		// If dir contained the home, move the hidden folders back.
+		if from, to := filepath.Join(archive, hidden), filepath.Join(dir, hidden); isDirectory(from) {
+			if err := errors.Join(os.MkdirAll(filepath.Dir(to), 0o700), os.Rename(from, to)); err != nil {
 				return nil, err
 			}
 		}
 	}
 	return archives, nil
+}
+
+// hiddenPathIn returns where to look for the hidden folders in dir or its
+// archives, as a relative path. If the home doesn't appear to be inside dir, a
+// link could still make them the same directory.
+func (s Storage) hiddenPathIn(dir string) string {
+	if home, err := filepath.Rel(dir, s.Home); err == nil && filepath.IsLocal(home) {
+		return filepath.Join(home, hiddenDir)
+	}
+	return hiddenDir
 }
 
 // followLink returns the target of path if it's a symbolic link that can be
@@ -148,7 +158,7 @@ func renameAndRecreate(dir, newName string) error {
 // archiving was interrupted.
 func (s Storage) Prune(now time.Time) (err error) {
 	for _, dir := range s.Directories() {
-		err = errors.Join(err, pruneArchives(dir, now))
+		err = errors.Join(err, s.pruneArchives(dir, now))
 	}
 	return err
 }
@@ -158,7 +168,7 @@ func (s Storage) Prune(now time.Time) (err error) {
 // match, and 2025013112 parses as a time in 2034.
 var archiveTime = regexp.MustCompile(`^[1-9][0-9]{9}$`)
 
-func pruneArchives(dir string, now time.Time) error {
+func (s Storage) pruneArchives(dir string, now time.Time) error {
 	parent, name := filepath.Split(followLink(dir))
 	entries, _ := os.ReadDir(parent) // if the owner can't list the parent, there's nothing we can prune
 
@@ -171,7 +181,7 @@ func pruneArchives(dir string, now time.Time) error {
 		seconds, _ := strconv.ParseInt(suffix, 10, 64)
 		path := filepath.Join(parent, entry.Name())
 		isExpired := now.Sub(time.Unix(seconds, 0)) >= archiveRetention
-		wasInterrupted := isDirectory(filepath.Join(path, hiddenDir))
+		wasInterrupted := isDirectory(filepath.Join(path, s.hiddenPathIn(dir)))
 		if isExpired && isDirectory(path) && !wasInterrupted {
 			if err := removeAll(path); err != nil {
 				return err
@@ -276,7 +286,7 @@ func (s Storage) Retire(removedAt int64) (archive string, err error) {
 // removedAt, along with the archives that [Storage.Prune] would delete.
 func (s Storage) Erase(removedAt int64, now time.Time) error {
 	for _, dir := range s.allDirectories() {
-		if err := errors.Join(removeAll(retiredName(dir, removedAt)), pruneArchives(dir, now)); err != nil {
+		if err := errors.Join(removeAll(retiredName(dir, removedAt)), s.pruneArchives(dir, now)); err != nil {
 			return err
 		}
 	}

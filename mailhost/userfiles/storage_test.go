@@ -119,6 +119,14 @@ func TestArchiveOfAHomeKeepsTheQuarantineInPlace(t *testing.T) {
 	tr.expect("ann.mailraft-1800000000/cur/1", "ann/mailraft-removed/cur/2")
 }
 
+func TestQuarantineSurvivesInAHomeInsideTheMaildir(t *testing.T) {
+	const interrupted = "ann" + expired + "/home/mailraft-removed/cur/3"
+	tr := newTree(t, "ann/cur/1", "ann/home/mailraft-removed/cur/2", interrupted)
+	_, err := tr.storage("ann/home", "ann").Archive(now)
+	tr.must(err)
+	tr.expect("ann.mailraft-1800000000/cur/1", "ann/home/mailraft-removed/cur/2", interrupted)
+}
+
 // A Maildir that's a link to another disk must be reseeded on that disk.
 func TestArchiveKeepsALinkedMaildirOnItsDisk(t *testing.T) {
 	tr := newTree(t, "disk/ann/cur/1", "ann/Maildir -> disk/ann", "ann/index -> disk/ann")
