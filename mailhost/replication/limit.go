@@ -126,8 +126,10 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	}
 
 	// Each reseed leaves the damaged mailbox in an archive directory. Once
-	// those are pruned, recordExpiry resets Reseeds.
-	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention
+	// those are pruned, recordExpiry resets Reseeds. If the mailbox is wiped,
+	// they may have the last copy of its mail.
+	isWiped := j.checkpoint.Inventory.Lost > 0
+	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention && !isWiped
 	for _, s := range BothSides {
 		var err error
 		if j.checkpoint.AcceptedLosses > 0 {

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -91,6 +92,29 @@ func TestLossOnBothServersIsReportedUntilAccepted(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestArchiveIsKeptWhileTheMailboxIsWiped(t *testing.T) {
+	testWatchedPair(t, 30, func(p seededPair) {
+		home := &p.servers[peer].(*modelServer).home
+		hasArchivedMail := func() bool {
+			return slices.ContainsFunc(home.archives, func(a modelArchive) bool { return len(a.messages) > 0 })
+		}
+		p.runRequest(replication.Reseed)
+		p.runRounds()
+		archives := home.archives
+		p.wipeBoth()
+		home.archives = archives // only the mail directories were deleted
+		p.expectWiped("after the loss", 1)
+
+		if p.outlastRetention(); !hasArchivedMail() {
+			p.t.Error("the archive expired while the wipe was reported")
+		}
+		p.runRequest(replication.AcceptLoss)
+		if p.outlastRetention(); hasArchivedMail() {
+			p.t.Error("the archive was kept after the loss was accepted")
+		}
+	})
 }
 
 func TestAcceptedWipeIsNotReportedAgain(t *testing.T) {
