@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+
+	"mailraft/mailhost/doveadm/mailbox"
 )
 
 // An old Maildir can contain files that Dovecot can't copy. Skipping them would
@@ -67,9 +69,8 @@ func (a *mailAccess) explainBadFile(s Side, err error) error {
 // to another. folders is that side's current status. Call it before syncing.
 //
 // When doveadm finds two folders with the same GUID, it gives one of them a new
-// one. That solves the problem if a directory was merely copied. With a link,
-// both folders get the new GUID, so every sync would change it again, even on
-// the active server.
+// one. With a link, both folders get the new GUID, so every sync would change
+// it again, even on the active server.
 func (a *mailAccess) checkLinks(ctx context.Context, s Side, folders status) error {
 	foldersPerGUID := map[string]int{}
 	for _, f := range folders {
@@ -91,4 +92,29 @@ func (a *mailAccess) checkLinks(ctx context.Context, s Side, folders status) err
 		}
 	}
 	return nil
+}
+
+// renewCopiedFolderIDs gives a new GUID to each active folder that's a copy of
+// a replicated folder's directory, such as one restored from a backup under
+// another name. doveadm might pick the original instead, which would then look
+// rolled back. It returns f, reread if necessary. Call checkLinks first.
+func (j *job) renewCopiedFolderIDs(ctx context.Context, f statusBySide) (statusBySide, error) {
+	recorded, hasChanged := j.checkpoint.Folders[j.active].byGUID(), false
+	for name, one := range f[j.active] {
+		original, isRecorded := recorded[one.GUID]
+		if !isRecorded || original.Name == name || f[j.active][original.Name].GUID != one.GUID {
+			continue
+		}
+
+		j.Logger.Info("giving a copied folder its own GUID", "mailbox", j.user, "folder", name, "original", original.Name)
+		if err := j.clientOn(j.active).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
+			return f, err
+		}
+		hasChanged = true
+	}
+
+	if !hasChanged {
+		return f, nil
+	}
+	return j.readFolders(ctx)
 }
