@@ -220,6 +220,8 @@ func (j *job) restartGappedFolder(ctx context.Context, f folder) error {
 	if err := errors.Join(storedErr, removedErr, j.confirmRolesUnchanged(ctx)); err != nil {
 		return err
 	}
+	// A name that contains "*" or "%" can match other folders too.
+	stored = stored.filter(func(m message) bool { return m.FolderGUID == f.GUID })
 	j.Logger.Info("resuming initial sync of a partially copied folder", "mailbox", j.user, "folder", f.Name)
 
 	// The Expunge below leaves a tombstone in RemovedFolder for every message.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -110,6 +111,25 @@ func TestOnlyALargeInitialSyncIsPostponed(t *testing.T) {
 		if got := j.Meter.Size.Load(); got != int64(bytes) {
 			t.Errorf("meter size = %d bytes, want %d", got, bytes)
 		}
+	}
+}
+
+func TestRestartingAFolderSparesOthersThatItsNameMatches(t *testing.T) {
+	var expunged []string
+	m := newMailbox(t, scriptedServers(func(_ Side, c doveadm.Command) (string, error) {
+		switch {
+		case c.Name == "fetch" && slices.Contains(c.Args, "Work*"):
+			return `[{"mailbox":"Work*","mailbox-guid":"own","uid":"1"},{"mailbox":"Workshop","mailbox-guid":"other","uid":"1"}]`, nil
+		case c.Name == "expunge":
+			expunged = append(expunged, c.Args...)
+		}
+		return "[]", nil
+	}), checkpoint{})
+	m.site.ReadActivation = func(context.Context) (uint64, error) { return 1, nil }
+
+	err := m.newJob(Request{Activation: 1, Meter: new(Meter)}).restartGappedFolder(t.Context(), folder{Name: "Work*", GUID: "own"})
+	if err != nil || !slices.Contains(expunged, "own") || slices.Contains(expunged, "other") {
+		t.Errorf("expunged %q with error %v, want only the folder's own mail", expunged, err)
 	}
 }
 
