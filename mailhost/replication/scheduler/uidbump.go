@@ -76,7 +76,8 @@ func (p *Pair) reloadExemptionSettings(ctx context.Context) {
 
 	// Settings that make doveadm trust its indexes also rule out exemptions. A
 	// sync could then have missed a delivery, so we can't be sure of condition 3.
-	p.forbidsBumpExemptions = err != nil || l.MayShare || l.TrustsIndexes
+	// Nor can we if the list index has just been turned off.
+	p.forbidsBumpExemptions = err != nil || l.MayShare || l.TrustsIndexes || !l.HasListIndex
 }
 
 // grantExemptions tells the active (new) server which mailboxes can skip the
