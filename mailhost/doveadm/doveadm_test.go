@@ -2,6 +2,8 @@ package doveadm
 
 import (
 	"encoding/json"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -23,6 +25,21 @@ func TestLoggedErrorFailsACommandOnAConnection(t *testing.T) {
 		values, verdict, _ := strings.Cut(strings.TrimSuffix(c.reply, "\n"), "\n")
 		if o := parseResponse(Command{}, values, verdict, c.log); (o.Failure != "") != c.hasFailed || o.ExitCode != c.exitCode {
 			t.Errorf("reply %q, log %q: unexpected outcome %+v", c.reply, c.log, *o)
+		}
+	}
+}
+
+func TestCommandIsNotRunForAWildcardUser(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "doveadm"), []byte("#!/bin/sh\necho ran\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+
+	for user, isRun := range map[string]bool{"ann@example.org": true, "*@example.org": false, "an?@example.org": false} {
+		out, err := Server{}.Execute(t.Context(), Command{Name: "expunge", User: user})
+		if (len(out) > 0) != isRun || (err == nil) != isRun {
+			t.Errorf("%s: got %q and %v", user, out, err)
 		}
 	}
 }
