@@ -25,6 +25,7 @@ type account struct {
 	// Set when users are listed (users.go).
 	knownSince time.Time
 	isUnlisted bool // missing from Dovecot's latest user list
+	isRestored bool // known from before the service started
 
 	// Set by each survey (survey.go). hadFiles lets hasVanished tell lost files
 	// from ones that never existed, and a successful job clears it.

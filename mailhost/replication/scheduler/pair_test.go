@@ -356,6 +356,30 @@ func TestServerCountsAsEmptyUntilARoundHasSeededIt(t *testing.T) {
 	}
 }
 
+// The accounts may be disabled, but no job can find out while the peer is down.
+func TestRestartWithUnsyncedAccountsDoesNotUnseedAServer(t *testing.T) {
+	files := statedir.Dir(t.TempDir())
+	err := errors.Join(statedir.Store(files, usersFile, []string{"ann", "bob"}), statedir.Store(files, seededFile, seededServers{true, true}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := &Pair{Logger: hclog.NewNullLogger()}
+	p.attach(nil, files)
+	p.loadAccounts()
+
+	roles := Roles{Source: peer}
+	if got := p.recordSeeding(roles, p.summarize(roles, errBroken)).Damage; got != replication.Undamaged {
+		t.Errorf("damage = %d after a failed round, want none", got)
+	}
+
+	for _, user := range []string{"cat", "dan", "eve"} {
+		p.accounts[user] = p.openAccount(user)
+	}
+	if got := p.recordSeeding(roles, p.summarize(roles, errBroken)).Damage; got != replication.Emptied {
+		t.Errorf("damage = %d when most users are new, want Emptied", got)
+	}
+}
+
 func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var p Pair
 	clean, failed := Result{}, Result{Err: errors.New("the connection has ended")}

@@ -132,6 +132,9 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		case damage == replication.Emptied:
 			stats.isLoneReseed = stats.emptied == 0 && p.seeded[passive] && a.isReseeding(passive)
 			stats.emptied++
+		case a.checkpoint.PushActivation == 0 && roundErr != nil && a.isRestored && a.endedAt.IsZero():
+			// The account may be disabled, which only a job can tell. p.seeded
+			// already reflects what we knew before the restart.
 		case a.checkpoint.PushActivation == 0:
 			stats.neverSynced++
 		default: // already seeded, even if it has been rolled back since

@@ -86,6 +86,7 @@ func (p *Pair) loadAccounts() {
 	p.accounts, p.storedUsers = map[string]*account{}, statedir.Load[[]string](p.files, usersFile)
 	for _, user := range p.storedUsers {
 		p.accounts[user] = p.openAccount(user)
+		p.accounts[user].isRestored = true
 	}
 }
 
