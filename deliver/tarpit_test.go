@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -124,5 +125,78 @@ func TestBouncesAreNotDuplicatedNeedlessly(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestBouncesReachHonestSlowServersDuringFlood(t *testing.T) {
+	for _, tt := range []struct {
+		name                string
+		beforeDot, afterDot time.Duration
+		wantCopies          int
+	}{
+		{name: "the first MX is dead", beforeDot: 33 * time.Second, wantCopies: 1},
+		{name: "the server scans the content", afterDot: 35 * time.Second, wantCopies: 2},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld()
+				var copies atomic.Int32
+				w.deliver = func(ctx context.Context, a *Attempt) []RecipientResult {
+					if a.Destination.Key != "honest" {
+						return stallAfterDot(ctx, a)
+					}
+					if !await.Sleep(ctx, tt.beforeDot) || a.BeginFinalStep() != nil {
+						return down(a)
+					}
+					copies.Add(1)
+					if !await.Sleep(ctx, tt.afterDot) {
+						results := reply(a, 451, "4.4.2")
+						results[0].Uncertain = true
+						return results
+					}
+					return reply(a, 250, "2.0.0")
+				}
+				w.start(t)
+				w.add("honest", 1, toDomain, bounce)
+				advance(time.Second)
+
+				// The flood's bounces expire at once, so that their retries
+				// don't pile up.
+				for n := range 15 * 20 {
+					w.add(fmt.Sprint("tarpit", n), 1, toDomain, bounce, func(j *Job) { j.Expires = now() })
+					if n >= 10 {
+						advance(3 * time.Second)
+					}
+				}
+
+				if got := int(copies.Load()); got != tt.wantCopies || w.waiting("honest") != 0 {
+					t.Errorf("got %d copies and %d queued, want %d and 0", got, w.waiting("honest"), tt.wantCopies)
+				}
+			})
+		})
+	}
+}
+
+func TestBounceTimeout(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		class    class
+		attempts []int // for each recipient
+		want     time.Duration
+	}{
+		{name: "first attempt", class: untested, attempts: []int{0}, want: slowBounceTimeout},
+		{name: "second attempt", class: slow, attempts: []int{1}, want: longBounceTimeout},
+		{name: "third attempt", class: slow, attempts: []int{2}, want: slowBounceTimeout},
+		{name: "tenth attempt", class: slow, attempts: []int{9}, want: longBounceTimeout},
+		{name: "starts as fast", class: fast, attempts: []int{1}, want: slowBounceTimeout},
+		{name: "recipients out of step", class: slow, attempts: []int{1, 2}, want: slowBounceTimeout},
+	} {
+		var j Job
+		for _, n := range tt.attempts {
+			j.Recipients = append(j.Recipients, Recipient{Attempts: n})
+		}
+		if got := bounceTimeout(&j, tt.class); got != tt.want {
+			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
+		}
 	}
 }
