@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
@@ -376,9 +377,9 @@ func (d *delivery) finishLMTP() (reusable bool) {
 		d.setResult(i, result)
 	}
 
+	canceled := errors.Is(connErr, net.ErrClosed) // we closed the connection, so the server isn't to blame
 	switch {
-	// Every recipient got a reply.
-	case connErr == nil:
+	case connErr == nil, canceled:
 	case replyCount > 0:
 		d.limitToOneRecipient() // a server that sends too few replies will do it again
 	default:
@@ -395,7 +396,7 @@ func (d *delivery) finishLMTP() (reusable bool) {
 		mayBeShifted := rejected && !(reusable && gotQuitReply)
 		ambiguous = ambiguous || mayBeShifted || !d.matchReplies(surplus)
 		reusable = false
-		if ambiguous || len(surplus) > 0 {
+		if !canceled && (ambiguous || len(surplus) > 0) {
 			d.limitToOneRecipient()
 		}
 	}

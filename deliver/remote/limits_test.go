@@ -1,10 +1,14 @@
 package remote
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"mailraft/internal/directory"
 )
@@ -167,4 +171,58 @@ func TestSingleRecipientsAfterAmbiguousLMTPReplies(t *testing.T) {
 	f.setScript(script{"RCPT r0@x.test": "550 5.1.1 no"})
 	wantResults(t, send(t, tr, a), "550 250 250")
 	f.wantRecipients(t, "[2 1 1]")
+}
+
+// socketPipe is a pipe that fails like a socket once we've closed it.
+type socketPipe struct{ net.Conn }
+
+func (p socketPipe) Read(b []byte) (int, error) {
+	n, err := p.Conn.Read(b)
+	if errors.Is(err, io.ErrClosedPipe) {
+		err = net.ErrClosed
+	}
+	return n, err
+}
+
+func TestCancelingBetweenLMTPRepliesDoesNotLimitRecipients(t *testing.T) {
+	for _, tt := range []struct {
+		name           string
+		script         script
+		wantResults    string
+		wantRecipients string
+	}{
+		{
+			name:           "after a success",
+			script:         script{"DOT r2@x.test": staySilent},
+			wantResults:    "250 250 451u",
+			wantRecipients: "[3 3]",
+		},
+		{
+			name:           "after an ambiguous rejection",
+			script:         script{"RCPT r0@x.test": "550 5.1.1 no", "DOT r1@x.test": "552 5.2.2 full", "DOT r2@x.test": staySilent},
+			wantResults:    "550 451u 451u",
+			wantRecipients: "[2 3]",
+		},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeServer{lmtp: true, script: tt.script}
+				tr := pipeTransport(f)
+				defer tr.Close()
+				dial := tr.Dial
+				tr.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+					c, err := dial(ctx, network, addr)
+					return socketPipe{Conn: c}, err
+				}
+
+				// send cancels the delivery long before the reply times out.
+				a := newAttempt("lmtp://192.0.2.9:24", makeRecipients(3)...)
+				wantResults(t, send(t, tr, a), tt.wantResults)
+
+				f.setScript(nil)
+				wantResults(t, send(t, tr, a), "250 250 250")
+				f.wantRecipients(t, tt.wantRecipients)
+			})
+		})
+	}
 }
