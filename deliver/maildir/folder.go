@@ -31,10 +31,43 @@ func (s *Store) ensureMailbox(a mail.Address) (string, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return dir, s.createMailbox(dir, a)
 	}
-	if err == nil && owner != id {
-		err = fmt.Errorf("the folder %s belongs to %s, not to %s", dir, owner, id)
+	if err != nil {
+		return dir, err
 	}
-	return dir, err
+	if owner != id {
+		return dir, fmt.Errorf("the folder %s belongs to %s, not to %s", dir, owner, id)
+	}
+
+	// Backup and cleanup tools may drop empty directories.
+	for _, name := range []string{"tmp", "new", "cur"} {
+		if _, err := os.Stat(filepath.Join(dir, name)); errors.Is(err, fs.ErrNotExist) {
+			if err := s.recreateSubdir(dir, name); err != nil {
+				return dir, err
+			}
+		}
+	}
+	return dir, nil
+}
+
+// recreateSubdir creates and syncs the named subdirectory of the mailbox dir.
+// It locks the mailbox, so that no other delivery publishes a message before
+// the sync.
+func (s *Store) recreateSubdir(dir, name string) error {
+	unlock, err := s.lock(dir)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+
+	subdir := filepath.Join(dir, name)
+	if err := makeDirs(subdir); err != nil {
+		return err
+	}
+	if err := s.disk.SyncDir(dir); err != nil {
+		os.Remove(subdir) // or the next delivery would assume that it's synced
+		return err
+	}
+	return nil
 }
 
 // readOwner returns the address that owns dir. The error matches fs.ErrNotExist

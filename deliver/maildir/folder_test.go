@@ -91,3 +91,26 @@ func TestDomainIsLinkToCopy(t *testing.T) {
 	wantMessages(t, filepath.Join(s.dir, "alice"), 3)
 	wantMessages(t, deliverMessage(t, s, message("alice@other.test", hello)).Dir, 1)
 }
+
+func TestMissingSubdirectoriesAreRecreated(t *testing.T) {
+	for _, missing := range []string{"tmp", "new", "cur"} {
+		t.Run(missing, func(t *testing.T) {
+			s, d := newStore(t.TempDir()), newVolatileDisk(t)
+			s.disk = d
+			dir := filepath.Join(s.dir, "example.test", "alice")
+			if err := errors.Join(makeMaildir(dir, alice), os.RemoveAll(filepath.Join(dir, missing)), d.syncAll(s.dir)); err != nil {
+				t.Fatal(err)
+			}
+
+			// The retry must not mistake the unsynced directory for a durable one.
+			d.fail = "alice"
+			if _, err := s.Deliver(message(alice, hello)); !errors.Is(err, errSync) {
+				t.Fatalf("got %v, want the disk error", err)
+			}
+			d.fail = ""
+			deliverMessage(t, s, message(alice, hello))
+
+			d.wantDurable(s.dir, filepath.Join(dir, missing))
+		})
+	}
+}
