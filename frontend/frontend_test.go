@@ -9,8 +9,10 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"mailraft/internal/mail/reply"
@@ -289,6 +291,41 @@ func TestFullFrontendEvictsFromTheBusiestClient(t *testing.T) {
 		t.Errorf("the more recent session echoed %q: %v", got, err)
 	}
 	await(t, "only the open sessions are counted", func() bool { return f.sessions.count() == f.cfg.MaxSessions-1 })
+}
+
+// distantTransport takes 20 ms to fail each request, and counts them.
+type distantTransport struct{ requests atomic.Int64 }
+
+func (d *distantTransport) RoundTrip(*http.Request) (*http.Response, error) {
+	d.requests.Add(1)
+	time.Sleep(20 * time.Millisecond)
+	return &http.Response{StatusCode: http.StatusServiceUnavailable, Body: http.NoBody}, nil
+}
+
+// A flood of clients must not build up a queue of health checks. The answer
+// can't be cached either, or clients would be sent to a drained member.
+func TestConcurrentSessionsShareAHealthCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		transport := new(distantTransport)
+		m := &member{Member: Member{HTTP: "127.0.0.1:1"}, httpClient: &http.Client{Transport: transport}}
+
+		const bursts = 2
+		for range bursts {
+			var wg sync.WaitGroup
+			for range 100 {
+				wg.Go(func() {
+					if m.tryRelay(&session{}) {
+						t.Error("a session was relayed to a member that isn't ready")
+					}
+				})
+			}
+			wg.Wait()
+		}
+
+		if got := transport.requests.Load(); got != bursts {
+			t.Errorf("the member got %d requests, want %d", got, bursts)
+		}
+	})
 }
 
 func TestSessionsOfAHangingMemberAreClosed(t *testing.T) {

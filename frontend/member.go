@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"golang.org/x/sync/singleflight"
 )
 
 // This file health-checks the members and relays sessions to them.
@@ -41,6 +42,7 @@ type member struct {
 	Member
 	log             hclog.Logger
 	httpClient      *http.Client
+	readyCheck      singleflight.Group
 	ready           atomic.Bool  // /readyz succeeded and the SMTP port was reachable at the last poll
 	lastLoggedReady atomic.Value // like ready, but nil before the first poll, so that the first result is always logged
 	conns           sync.Map     // set of open connections to the member, keyed by *net.TCPConn
@@ -52,8 +54,7 @@ type member struct {
 // outlive a stopped Frontend and must still be closed if the member hangs, so
 // polling continues until ctx is done and no sessions are left.
 func watchMember(ctx context.Context, c Member, log hclog.Logger) *member {
-	const maxConns = 4 // keeps a flood of clients from overwhelming the member's HTTP listener
-	transport := &http.Transport{MaxConnsPerHost: maxConns, MaxIdleConnsPerHost: maxConns, IdleConnTimeout: time.Minute}
+	transport := &http.Transport{IdleConnTimeout: time.Minute}
 	m := &member{Member: c, log: log.With("member", c.SMTP), httpClient: &http.Client{Transport: transport}}
 	go func() {
 		for ctx.Err() == nil || m.hasSessions() {
@@ -112,6 +113,15 @@ func (m *member) checkReady(timeout time.Duration) error {
 	return err
 }
 
+// checkReadyForSession is like checkReady, but concurrent callers share one
+// request. With a request each, a flood of clients would overwhelm the member's
+// HTTP listener, or queue for it until everyone timed out. poll makes its own
+// request, so that connectTimeout can't make the member look hung.
+func (m *member) checkReadyForSession() error {
+	_, err, _ := m.readyCheck.Do("readyz", func() (any, error) { return nil, m.checkReady(connectTimeout) })
+	return err
+}
+
 // rankMembers returns the members in the order to try them, shuffled within
 // each group. None is left out, because the last poll may be out of date.
 //
@@ -142,7 +152,7 @@ func rankMembers(all []*member, site string) []*member {
 // from or written to the client, so the caller can try another member.
 func (m *member) tryRelay(sess *session) bool {
 	client := sess.client
-	if m.checkReady(connectTimeout) != nil {
+	if m.checkReadyForSession() != nil {
 		return false
 	}
 

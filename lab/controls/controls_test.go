@@ -119,7 +119,7 @@ var outageControls = []control{
 		[]string{"TestDialFindsPeerAtOwnFormerAddress"}, "two members that swap their addresses do not find each other"},
 	{build.Edit{File: "member/peering/addresses.go", Old: "who.Member != 0 && who.Member != id", New: "false"},
 		[]string{"TestDialFindsPeerAtOwnFormerAddress"}, "a call reaches the member that has taken over an address"},
-	{build.Edit{File: "frontend/member.go", Old: "m.checkReady(connectTimeout) != nil", New: "false"},
+	{build.Edit{File: "frontend/member.go", Old: "m.checkReadyForSession() != nil", New: "false"},
 		[]string{"TestClientGetsTheNearestReadyMember"}, "a drained member gets new sessions from a front end"},
 	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = now.Add(maxProbeInterval)", New: "_ = maxProbeInterval"},
 		[]string{"TestMailDoesNotBounceWhileOtherMembersCanReachDestination"}, "mail is returned although another member can deliver it"},
