@@ -2,6 +2,7 @@ package smtpd
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"net"
 	"net/netip"
@@ -245,6 +246,61 @@ func TestKnownRecipientsWaitAsLongAsUnknownOnes(t *testing.T) {
 		}
 		first.want("550")
 	})
+}
+
+// slowDirectory takes as long as the tarpit to verify a recipient.
+type slowDirectory struct{ Directory }
+
+func (d slowDirectory) Verify(ctx context.Context, a mail.Address, relay bool, c mail.Client) error {
+	time.Sleep(maxTarpitDelay)
+	return d.Directory.Verify(ctx, a, relay, c)
+}
+
+// If the delays added up, the client would time out, and send the message again
+// even though we had accepted it.
+func TestSlowPipelinedCommandsDoNotHoldUpEarlierReplies(t *testing.T) {
+	for name, tt := range map[string]struct {
+		configure       func(*Config)
+		recipient, want string
+	}{
+		"tarpit": {
+			configure: func(cfg *Config) { cfg.Limits.UnknownRecipientRate = limit.Rate{Count: 1, Per: maxTarpitDelay} },
+			recipient: "no@example.org",
+			want:      "550",
+		},
+		"slow lookup": {
+			configure: func(cfg *Config) { cfg.Directory = slowDirectory{cfg.Directory} },
+			recipient: "c@example.org",
+			want:      "250",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cfg := testConfig(&queue{})
+			tt.configure(&cfg)
+			virtualServer(t, cfg, Listener{}, func(t *testing.T, _ *Server, l *pipes) {
+				p := l.dialFrom(t, net.IPv4(192, 0, 2, 1))
+				p.cmd("EHLO x", "250")
+				p.cmd("MAIL FROM:<a@b.example>", "250")
+				p.cmd("RCPT TO:<c@example.org>", "250")
+				p.cmd("DATA", "354")
+
+				const recipients = 25
+				p.send("x\r\n.\r\nMAIL FROM:<a@b.example>\r\n" + strings.Repeat("RCPT TO:<"+tt.recipient+">\r\n", recipients))
+				expect := func(want string) {
+					begun := time.Now()
+					p.want(want)
+					if took := time.Since(begun); took > maxTarpitDelay {
+						t.Errorf("waited %s for %q, want at most %s", took, want, maxTarpitDelay)
+					}
+				}
+				expect("250 2.0.0 Ok: queued")
+				expect("250")
+				for range recipients {
+					expect(tt.want)
+				}
+			})
+		})
+	}
 }
 
 func TestMessagesFromUntrustedClientAreChargedToItsNetwork(t *testing.T) {

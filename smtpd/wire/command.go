@@ -59,6 +59,12 @@ func (c *Conn) nextCommand() error {
 			return c.closeGracefully()
 		}
 		c.setCommand("", "") // don't blame a timeout or an invalid line on the previous command
+		if c.repliesOverdue() {
+			if err := c.flushEarly(); err != nil {
+				return err
+			}
+		}
+
 		text, err := c.readCommand()
 		if err != nil {
 			return err

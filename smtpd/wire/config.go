@@ -128,6 +128,7 @@ const (
 	lingerTimeout = time.Second     // for discarding input during a graceful close
 	closeTimeout  = 2 * time.Second // for writing the final replies
 	writeTimeout  = time.Minute     // for writing all other replies
+	maxReplyHold  = time.Second     // older replies are flushed before the next pipelined command
 )
 
 // tls returns the current TLS configuration, or nil if TLS is unavailable.

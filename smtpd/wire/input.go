@@ -108,6 +108,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	n, err := c.stream.Read(c.buf[c.writePos:])
 	interrupted := c.stopWaiting()
 	c.writePos += n
+	c.lastIO = time.Now()
 
 	switch {
 	case n > 0:

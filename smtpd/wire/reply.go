@@ -21,7 +21,8 @@ import (
 // We also count rejections here, and disconnect clients that cause too many.
 
 // replies is a connection's output state. To support pipelining, replies are
-// buffered and flushed together before the next network read (RFC 2920 §3.2).
+// buffered and flushed together before the next network read (RFC 2920 §3.2),
+// or sooner if they're overdue.
 type replies struct {
 	outbuf           []byte
 	partial          []byte   // incomplete line written by go-smtp
@@ -29,6 +30,8 @@ type replies struct {
 	pending354       []byte   // the 354 reply to DATA, held back until Message.Next is called
 	dropLibraryReply bool     // discard go-smtp's next reply, because we made up the command or aborted the message
 	closeAfterReply  bool     // the final reply has been queued; don't read any more commands
+
+	lastIO time.Time // when we last read from the client or flushed replies
 }
 
 // Write implements net.Conn. It takes go-smtp's replies and buffers them for
@@ -44,15 +47,32 @@ func (c *Conn) Write(p []byte) (int, error) {
 	}
 	c.partial = bytes.Clone(c.partial[complete:]) // copy so that an idle connection doesn't retain a large buffer
 	if len(c.outbuf) > flushThreshold {
-		// A client that doesn't read its replies must not be safe from eviction.
-		c.Slot.SetServing(false)
-		defer c.Slot.SetServing(true)
-		if err := c.flush(writeTimeout); err != nil {
-			c.closeAfterReply = true // go-smtp ignores the error and keeps reading
+		if err := c.flushEarly(); err != nil {
 			return 0, err
 		}
 	}
 	return len(p), nil
+}
+
+// repliesOverdue reports whether the buffered replies should be sent before we
+// handle more pipelined commands. The client has a timeout for each reply, and
+// the delays caused by a tarpit or a slow filter would otherwise add up.
+func (c *Conn) repliesOverdue() bool {
+	return len(c.outbuf) > 0 && len(c.unread()) > 0 && time.Since(c.lastIO) > maxReplyHold
+}
+
+// flushEarly sends the buffered replies without waiting for the next network
+// read. If that fails, no more commands are read.
+func (c *Conn) flushEarly() error {
+	// A client that doesn't read its replies must not be safe from eviction.
+	c.Slot.SetServing(false)
+	defer c.Slot.SetServing(true)
+
+	err := c.flush(writeTimeout)
+	if err != nil {
+		c.closeAfterReply = true // go-smtp ignores write errors and keeps reading
+	}
+	return err
 }
 
 // handleReplyLine processes one reply line from go-smtp. We substitute our own
@@ -252,6 +272,7 @@ func (c *Conn) flush(timeout time.Duration) error {
 	c.mu.Unlock()
 
 	_, err := c.stream.Write(c.outbuf)
+	c.lastIO = time.Now()
 	c.outbuf = c.outbuf[:0]
 	if cap(c.outbuf) > maxRetainedOutput {
 		c.outbuf = nil
