@@ -49,6 +49,7 @@ func (p *AuthPolicy) UnmarshalText(b []byte) error {
 }
 
 const (
+	// authTimeout limits the wait for other logins, and then the password check.
 	authTimeout = 20 * time.Second
 	// authRetryInterval is how often a login that's waiting for others from its
 	// address or network checks whether it may start.
@@ -122,9 +123,7 @@ func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err er
 //
 // sleep is the connection's [wire.Conn.Sleep].
 func (s *Server) authenticate(cl *client, name, password string, sleep func(time.Duration) error) error {
-	ctx, cancel := context.WithTimeout(s.ctx, authTimeout)
-	defer cancel()
-	attempt, err := s.awaitAttempt(ctx, cl, name, sleep)
+	attempt, err := s.awaitAttempt(cl, name, sleep)
 	if err != nil {
 		return err
 	}
@@ -132,7 +131,7 @@ func (s *Server) authenticate(cl *client, name, password string, sleep func(time
 	// A user who recently logged in from this address is counted separately, so
 	// that others' guesses can't lock them out. Login.Network and Login.Known
 	// likewise let Users keep those guesses from delaying other logins.
-	user, err := s.checkPassword(ctx, attempt, users.Login{
+	user, err := s.checkPassword(attempt, users.Login{
 		Name:     name,
 		Password: password,
 		Client:   cl.ip,
@@ -167,7 +166,10 @@ func (s *Server) authenticate(cl *client, name, password string, sleep func(time
 // awaitAttempt starts a login attempt, or returns a *mail.Reply. If too many
 // are in progress, it waits for their results, since an application may open
 // dozens of connections at once with the right password.
-func (s *Server) awaitAttempt(ctx context.Context, cl *client, name string, sleep func(time.Duration) error) (attempt, error) {
+func (s *Server) awaitAttempt(cl *client, name string, sleep func(time.Duration) error) (attempt, error) {
+	ctx, cancel := context.WithTimeout(s.ctx, authTimeout)
+	defer cancel()
+
 	for ctx.Err() == nil {
 		a, err := s.authThrottle.startAttempt(cl.limitKey.String(), surroundingNetwork(cl.ip).String(), name, time.Now())
 		switch err {
@@ -186,8 +188,15 @@ func (s *Server) awaitAttempt(ctx context.Context, cl *client, name string, slee
 }
 
 // checkPassword verifies login, records the result and ends the attempt.
-func (s *Server) checkPassword(ctx context.Context, a attempt, login users.Login) (users.User, error) {
+func (s *Server) checkPassword(a attempt, login users.Login) (users.User, error) {
 	defer s.authThrottle.endAttempt(a)
+
+	// The check needs the full timeout, however long the attempt has waited.
+	// Dovecot is slower to reject a password than to accept it, so a timeout in
+	// between would reveal the result without counting as a failure.
+	ctx, cancel := context.WithTimeout(s.ctx, authTimeout)
+	defer cancel()
+
 	user, err := s.cfg.Users.Authenticate(ctx, login)
 	switch {
 	case err == nil:

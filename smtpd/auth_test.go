@@ -260,8 +260,12 @@ func TestPasswordGuessingIsSlow(t *testing.T) {
 type slowUsers struct{ Users }
 
 func (u slowUsers) Authenticate(ctx context.Context, l users.Login) (users.User, error) {
-	time.Sleep(time.Second)
-	return u.Users.Authenticate(ctx, l)
+	select {
+	case <-time.After(time.Second):
+		return u.Users.Authenticate(ctx, l)
+	case <-ctx.Done():
+		return users.User{}, ctx.Err()
+	}
 }
 
 // A burst of correct logins must succeed, but a burst of guesses must not exceed
@@ -294,6 +298,27 @@ func TestParallelLogins(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A guess that gets its turn at the last moment must still count as a failure.
+func TestWaitingDoesNotShortenPasswordCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := testConfig(&queue{})
+		cfg.Users = slowUsers{cfg.Users}
+		s := newServer(cfg)
+		defer s.Close()
+		ip := netip.MustParseAddr("192.0.2.1")
+		cl := &client{ip: ip, limitKey: clientNetwork(ip)}
+		for range maxAddressFailures {
+			a, _ := s.authThrottle.startAttempt(cl.limitKey.String(), surroundingNetwork(ip).String(), "anna", time.Now())
+			time.AfterFunc(authTimeout-time.Second/2, func() { s.authThrottle.endAttempt(a) })
+		}
+
+		err := s.authenticate(cl, "anna", "guess", sleepUninterrupted)
+		if s.Counts().Auth[authDenied] != 1 {
+			t.Errorf("the guess wasn't counted: %v", err)
+		}
+	})
 }
 
 func TestMaySendAs(t *testing.T) {
