@@ -27,6 +27,8 @@ type client struct {
 	connectedAt time.Time
 	envelope    *mail.Envelope // current transaction's envelope, or nil
 
+	loggedExcess bool // reply.TooManyRecipients has been logged for the current transaction
+
 	user          *users.User // nil until the client authenticates
 	authMechanism string      // SASL mechanism of the latest AUTH command, such as "PLAIN"
 	authFailures  int         // failed logins on this connection
@@ -110,11 +112,23 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	s.stats.countRejection(stage, code)
 	// We only have the reply's text, so look it up in the table of replies to
 	// see whether it enforces a limit, such as recipients-max.
-	if e, ok := reply.Find(line); ok && e.Limit != "" {
+	e, ok := reply.Find(line)
+	if ok && e.Limit != "" {
 		s.stats.countLimit(e.Limit)
 	}
+
+	// Excess recipients count toward neither Limits.MaxErrors nor
+	// Limits.RecipientRate, so logging each one would let a client flood the log.
+	cl := clientOf(c)
+	if cl != nil && e == reply.TooManyRecipients {
+		if cl.loggedExcess {
+			return
+		}
+		cl.loggedExcess = true
+	}
+
 	args := []any{"stage", stage, "reply", line, "command", mail.CleanText(c.Command(), maxLoggedCommand)}
-	if cl := clientOf(c); cl != nil {
+	if cl != nil {
 		args = append(args, "session", cl.sessionID, "remote", cl.ipText, "sender", cl.sender())
 		s.reportRejection(cl, stage, c.Command(), line)
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 )
 
@@ -93,6 +94,31 @@ func TestRecipientLimit(t *testing.T) {
 	}
 	if refused != 9000 {
 		t.Errorf("%d recipients were rejected before the connection was closed, want 9000", refused)
+	}
+}
+
+func TestExcessRecipientsAreReportedOncePerTransaction(t *testing.T) {
+	cfg := testConfig(&queue{})
+	cfg.Limits.MaxRecipients = 1
+	reports := 0
+	cfg.Rejected = func(mail.Trace, mail.Envelope, string) { reports++ }
+
+	const transactions = 2
+	virtualServer(t, cfg, Listener{}, func(t *testing.T, _ *Server, l *pipes) {
+		p := l.dial(t)
+		p.cmd("EHLO x", "250")
+		for range transactions {
+			p.send(envelope)
+			p.want("250", "250")
+			for range 5 {
+				p.cmd("RCPT TO:<d@example.org>", "452")
+			}
+			p.cmd("RSET", "250")
+		}
+	})
+
+	if reports != transactions {
+		t.Errorf("%d rejections were reported, want %d", reports, transactions)
 	}
 }
 

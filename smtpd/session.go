@@ -265,6 +265,7 @@ func (s *session) Reset() {
 		s.srv.recipientBytes.Add(-s.tx.memory)
 	}
 	s.tx, s.client.envelope = nil, nil
+	s.client.loggedExcess = false
 	// XFORWARD only applies to one transaction.
 	s.conn.IsForwarded, s.conn.OriginalClient = false, mail.Forwarded{}
 	s.filter.Abort()
