@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
 
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
@@ -238,8 +239,14 @@ func (c *Conn) recordForwarded(arg string) {
 	}
 }
 
+// splitVerb returns a command's verb in uppercase, and its arguments. A
+// non-ASCII verb is left as is, since uppercasing "rſet" would make us see a
+// command that go-smtp doesn't.
 func splitVerb(text string) (verb, arg string) {
 	verb, arg, _ = strings.Cut(text, " ")
+	if strings.ContainsFunc(verb, func(r rune) bool { return r > unicode.MaxASCII }) {
+		return verb, arg
+	}
 	return strings.ToUpper(verb), arg
 }
 
