@@ -195,15 +195,13 @@ func (d *directoryPlan) checkAddresses() {
 	}
 
 	// A mailbox can share its address with a group that forwards its mail.
-	// Removing one doesn't remove the address as long as the other stays,
-	// unless that's a group that relies on the mailbox to keep a copy. The loop
-	// above covers objects that the plan changes. The rest need a second pass,
-	// since the changes can be in any order.
+	// Removing that group doesn't remove the address as long as the mailbox
+	// stays. The loop above covers mailboxes that the plan changes. The rest
+	// need a second pass, since the changes can be in any order.
 	for _, c := range d.addressChanges {
 		_, isMailbox := d.existingMailbox(c.key)
 		hasUntouchedMailbox := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
-		hasUntouchedForward := isForwardedAway(d.view, c.key) && !changed[command.ObjectName{Kind: ops.Group, Name: c.key}]
-		if hasUntouchedMailbox || hasUntouchedForward {
+		if c.item.Kind == ops.Group && hasUntouchedMailbox {
 			kept[c.key] = true
 		}
 	}
@@ -222,46 +220,6 @@ func (d *directoryPlan) checkAddresses() {
 	}
 
 	d.checkMemberships(all.Groups, changed, domains)
-	d.checkForwards()
-}
-
-// checkForwards looks for mailboxes that the plan hides behind a group. By hand,
-// that could be a mistake, so it requires "force". An import only gets a
-// warning, since forwarding is routine in an alias table, unless an address list
-// diverts the mail of a manually created mailbox.
-func (d *directoryPlan) checkForwards() {
-	const text = "mail for %s goes to the group with that address, and the mailbox gets no copy"
-	after := d.newPlannedDirectory()
-	var hidden []string
-	seen := map[string]bool{} // the plan may change both the mailbox and the group
-	for _, c := range d.addressChanges {
-		if seen[c.key] || !isForwardedAway(after, c.key) || isForwardedAway(d.view, c.key) {
-			continue
-		}
-		seen[c.key] = true
-
-		old, exists := d.existingMailbox(c.key)
-		if !d.isImport || d.source != "" && exists && old.IsManual() {
-			d.requireForce(c.item.Kind, c.item.Name, text, c.key)
-		} else {
-			hidden = append(hidden, c.key)
-		}
-	}
-
-	if len(hidden) > 0 {
-		d.warnf(text, mail.Truncate(strings.Join(hidden, ", "), maxNameListBytes))
-	}
-}
-
-// isForwardedAway reports whether key is the main address of a mailbox whose
-// mail a group forwards without keeping a copy.
-func isForwardedAway(l directory.Lookup, key string) bool {
-	g, isGroup := l.Group(key, directory.CurrentVersion)
-	if !isGroup || g.IncludesSelf() {
-		return false
-	}
-	m, isMailbox := l.Mailbox(key)
-	return isMailbox && m.Key() == key
 }
 
 func (d *directoryPlan) failInvalid(kind ops.Object, name, reason string) {

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/api/addressfile"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 )
 
 // newListedDomain returns a cluster that only accepts mail for the addresses
@@ -59,70 +59,51 @@ func numberedLines(format string, n int) (text string) {
 
 const threeUsers = "anna@x.test OK\nbob@x.test OK\ncy@x.test OK\n"
 
-func TestImportedMailboxKeepsACopyOfForwardedMail(t *testing.T) {
+func TestUserCanSendAsAnAliasThatIsInTheRecipientList(t *testing.T) {
 	b, c := newListedDomain(t)
-	group := api.AddressGroup{Address: "anna@x.test", Members: []string{"anna@x.test", "bob@x.test"}}
-	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Groups: []api.AddressGroup{group}})
-	importTable(t, c, "recipients", threeUsers)
-	expectMailboxes(t, b, "anna@x.test", "anna@x.test", "bob@x.test")
+	importTable(t, c, "virtual", "info@x.test anna@x.test\n")
+	importTable(t, c, "recipients", threeUsers+"info@x.test OK\n")
+
+	v := b.View()
+	defer v.Close()
+	user, _ := mail.ParseAddress("anna@x.test")
+	alias, _ := mail.ParseAddress("info@x.test")
+	if !directory.IsOwnAddress(v, user, alias) {
+		t.Errorf("%s may not send as %s", user, alias)
+	}
 }
 
-func TestImportedForwardStartsAndEnds(t *testing.T) {
-	others := numberedLines("alias%d@x.test bob@x.test", 30)
-	tables := map[string]string{"virtual": "anna@x.test bob@x.test\n" + others, "recipients": threeUsers}
-
-	for _, order := range [][]string{{"virtual", "recipients"}, {"recipients", "virtual"}} {
-		t.Run(order[0]+" first", func(t *testing.T) {
+func TestImportCannotDivertAnotherListsMailbox(t *testing.T) {
+	stockAliases := addressfile.Parse([]byte("postmaster: root\n"), addressfile.Options{Format: "aliases", Domain: "x.test"})
+	for _, req := range []api.ImportRequest{
+		{Source: "aliases", Document: stockAliases.Document},
+		tableImport("csv", "address,members\npostmaster@x.test,u1@x.test\n"),
+	} {
+		t.Run(req.Source, func(t *testing.T) {
 			b, c := newListedDomain(t)
-			importTable(t, c, order[0], tables[order[0]])
-			change := importTable(t, c, order[1], tables[order[1]])
-			if !strings.Contains(fmt.Sprint(change.Warnings), "mail for anna@x.test goes to the group") {
-				t.Errorf("got warnings %q", change.Warnings)
-			}
-			expectMailboxes(t, b, "anna@x.test", "bob@x.test")
+			importTable(t, c, "recipients", numberedLines("u%d@x.test OK", 20)+"postmaster@x.test OK\n")
 
-			// Queued and resubmitted mail from before the forward is still hers.
-			v := b.View()
-			if _, ok := directory.MailboxDatabase(v.Tables, "anna@x.test"); !ok || directory.IsAlias(v.Tables, "anna@x.test") {
-				t.Error("the forward hides the mailbox from mail that was accepted for it")
+			err := c.Post(t.Context(), "/v1/import", nil, req, new(api.Change))
+			if !strings.Contains(fmt.Sprint(err), "belongs to mailbox postmaster@x.test") {
+				t.Errorf("got %v, want a conflict with the mailbox", err)
 			}
-			v.Close()
-
-			importTable(t, c, "virtual", others)
-			expectMailboxes(t, b, "anna@x.test", "anna@x.test")
+			expectMailboxes(t, b, "postmaster@x.test", "postmaster@x.test")
 		})
 	}
 }
 
-func TestAliasesInTheRecipientList(t *testing.T) {
+// This is the order that the migration guide prescribes.
+func TestAliasesThenARecipientListThatNamesThem(t *testing.T) {
 	b, c := newListedDomain(t)
-	users := numberedLines("u%d@x.test OK", 150)
-	importTable(t, c, "virtual", numberedLines("alias%d@x.test u0@x.test", 5)+"all@x.test alias0@x.test\n")
-	importTable(t, c, "recipients", users+numberedLines("alias%d@x.test OK", 5)+"all@x.test OK\n")
+	aliases := numberedLines("alias%d@x.test u0@x.test", 5)
+	importTable(t, c, "virtual", aliases)
+	importTable(t, c, "recipients", numberedLines("u%d@x.test OK", 20)+numberedLines("alias%d@x.test OK", 5))
+	importTable(t, c, "virtual", aliases)
+	expectMailboxes(t, b, "alias0@x.test", "u0@x.test")
 
-	truncated := tableImport("virtual", "alias0@x.test u0@x.test\n")
-	truncated.DryRun = true
-	expectForceRequired(t, b, c, truncated, "removes 5 of the 6")
-
-	importTable(t, c, "recipients", users)
-	expectMailboxes(t, b, "all@x.test", "u0@x.test")
-}
-
-func TestHidingAManualMailboxRequiresForce(t *testing.T) {
-	b, c := newListedDomain(t)
-	mailboxes := []api.Mailbox{{Address: "anna@x.test"}, {Address: "bob@x.test"}, {Address: "cy@x.test"}}
-	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Mailboxes: mailboxes})
-
-	list := tableImport("virtual", "anna@x.test bob@x.test\n")
-	list.DryRun = true
-	expectForceRequired(t, b, c, list, "gets no copy")
-
-	req := api.DirectoryRequest{Groups: []api.AddressGroup{{Address: "anna@x.test", Members: []string{"bob@x.test"}}}}
-	err := c.Post(t.Context(), "/v1/directory", nil, req, new(api.Change))
-	if problem, ok := errors.AsType[*api.Problem](err); !ok || !problem.Forceable {
-		t.Fatalf("got %v, want an error that requires force", err)
+	v := b.View()
+	defer v.Close()
+	if !directory.IsAlias(v.Tables, "alias0@x.test") {
+		t.Error("the recipient list turned an alias into a mailbox")
 	}
-	req.Force = true
-	post[api.Change](t, c, "/v1/directory", nil, req)
-	expectMailboxes(t, b, "anna@x.test", "bob@x.test")
 }

@@ -52,12 +52,11 @@ func (d *directoryPlan) guardImport() {
 	// manages. That catches an empty file even if most of the directory came
 	// from other sources. An address list gets no allowance for routine
 	// changes, because we may have read it while it was still being written.
-	removed := d.removedAddresses()
-	if n := len(removed); n > 0 {
+	if n := len(d.removedKeys); n > 0 {
 		own, origin := d.countOwnAddresses()
 		isList := d.source != ""
 		if isLargeShare(n, own) && (isList || !isRoutine(n, own)) {
-			d.requireForceForMassChange("removes", removed, own, origin)
+			d.requireForceForMassChange("removes", d.removedKeys, own, origin)
 			return
 		}
 	}
@@ -70,20 +69,6 @@ func (d *directoryPlan) guardImport() {
 	if isLargeShare(len(affected), len(known)) && !isRoutine(len(affected), len(known)) {
 		d.requireForceForMassChange("removes or moves", affected, len(known), "in the directory")
 	}
-}
-
-// removedAddresses returns the sorted keys in d.removedKeys, plus those of the
-// removed groups that uncover a mailbox. If the recipient list names the aliases
-// too, those mailboxes may not exist on the server.
-func (d *directoryPlan) removedAddresses() []string {
-	keys := slices.Clone(d.removedKeys)
-	for _, c := range d.addressChanges {
-		if c.item.Kind == ops.Group && c.item.Action == ops.Remove && isForwardedAway(d.view, c.key) {
-			keys = append(keys, c.key)
-		}
-	}
-	slices.Sort(keys)
-	return slices.Compact(keys)
 }
 
 func isLargeShare(affected, total int) bool { return affected*100 > total*maxAffectedPercent }

@@ -166,11 +166,10 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 	}
 
 	// A plain recipient list names every valid address without saying what kind
-	// it is. If someone else has already made this one a mailbox's alias, don't
-	// turn it into a mailbox. A group's address does get one, because the group
-	// may be forwarding a user's mail, and may keep a copy or be removed later.
+	// it is. If someone else has already made this one an alias or group, don't
+	// turn it into a mailbox.
 	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
-	if !exists && isBareAddress && d.isOthersAlias(mailbox.Key(), source) {
+	if !exists && isBareAddress && d.isOthersAliasOrGroup(mailbox.Key(), source) {
 		return
 	}
 
@@ -271,10 +270,13 @@ func hasOtherSource(sources []directory.Source, source string) bool {
 	return len(sources) == 0 || slices.ContainsFunc(sources, func(s directory.Source) bool { return s.Name != source })
 }
 
-// isOthersAlias reports whether key is an alias of a mailbox that belongs, at
-// least in part, to someone other than source. key must not be a mailbox's main
-// address, because view.Mailbox matches those as well as aliases.
-func (d *directoryPlan) isOthersAlias(key, source string) bool {
+// isOthersAliasOrGroup reports whether key is an alias or group that belongs,
+// at least in part, to someone other than source. key must not be a mailbox's
+// main address, because view.Mailbox matches those as well as aliases.
+func (d *directoryPlan) isOthersAliasOrGroup(key, source string) bool {
+	if g, ok := d.view.Group(key, directory.CurrentVersion); ok {
+		return !slices.Equal(g.Sources, []string{source})
+	}
 	m, ok := d.view.Mailbox(key)
 	return ok && hasOtherSource(m.Sources, source)
 }

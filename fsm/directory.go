@@ -123,8 +123,9 @@ type AddressConflict struct {
 // AddressConflicts returns a conflict for each address that would belong to two
 // objects after applying c.
 //
-// One kind of sharing is allowed. A group may have a mailbox's main address, in
-// which case it forwards that mailbox's mail.
+// One kind of sharing is allowed. A group that lists its own address as a
+// member may share that address with the mailbox that has it as its main
+// address. This is how ann@example.org can both keep her mail and forward it.
 func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
 	claims := addressClaims{stored: t, superseded: supersededObjects(c), owners: map[string]command.ObjectName{}}
 
@@ -138,7 +139,11 @@ func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
 	}
 
 	for _, g := range c.Groups {
-		claims.add(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), ops.Mailbox)
+		sharesWith := sharesWithNone
+		if g.IncludesSelf() {
+			sharesWith = ops.Mailbox
+		}
+		claims.add(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)
 	}
 	return claims.conflicts
 }
@@ -155,8 +160,8 @@ const sharesWithNone ops.Object = ""
 
 // add assigns the address key to object, or records a conflict. sharesWith is
 // the one kind of object that may also have key as its main address: ops.Group
-// for a mailbox's main address, ops.Mailbox for a group, and sharesWithNone for
-// an alias.
+// for a mailbox's main address, ops.Mailbox for a group that includes itself,
+// and otherwise sharesWithNone.
 func (c *addressClaims) add(object command.ObjectName, key string, sharesWith ops.Object) {
 	if reason, found := c.findConflict(object, key, sharesWith); found {
 		c.conflicts = append(c.conflicts, AddressConflict{Object: object, Reason: reason})
@@ -188,7 +193,8 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 	}
 
 	if group, ok := c.stored.Group(key, 0 /* current version */); ok {
-		if sharesWith != ops.Group && !c.superseded[canonicalName(ops.Group, group.Address)] {
+		isShared := sharesWith == ops.Group && group.IncludesSelf()
+		if !isShared && !c.superseded[canonicalName(ops.Group, group.Address)] {
 			return group.Address + " is a group", true
 		}
 	}

@@ -13,9 +13,9 @@ import (
 // mail goes. If several entries match an address, they take precedence in this
 // order:
 //
-//  1. The mailbox, alias or group with that exact address. If a group and a
-//     mailbox share an address, the group takes precedence. It can include
-//     itself as a member, which means "forward and keep a copy".
+//  1. The mailbox, alias or group with that exact address. A group may share
+//     its address with a mailbox only if it includes itself as a member, which
+//     means "forward and keep a copy". The group then takes precedence.
 //  2. For a subaddress such as anna+shop@, the mailbox, alias or group for
 //     anna@. The "+shop" suffix is called the detail.
 //  3. An alias domain, which is stored as a wildcard group with a single
@@ -47,12 +47,6 @@ type match struct {
 }
 
 func (m match) isListed() bool { return m.mailbox != nil || m.group != nil }
-
-// isOnlyGroup reports whether the address is a group with no mailbox behind it.
-// A group that includes itself may have a mailbox that isn't listed.
-func (m match) isOnlyGroup() bool {
-	return m.group != nil && m.mailbox == nil && !m.group.IncludesSelf()
-}
 
 // findMatch matches a against the directory, following alias domains and catch-alls.
 func findMatch(l Lookup, a mail.Address) match {

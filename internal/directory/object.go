@@ -16,8 +16,8 @@
 //   - In a subaddress such as anna+shop@example.org, "+shop" is the "detail"
 //     and anna@example.org is the base address.
 //   - Groups also implement forwarding, catch-alls and alias domains (see
-//     match.go). A group with a mailbox's address forwards that mailbox's mail.
-//     If it includes itself, the mailbox keeps a copy.
+//     match.go). A group that includes itself may share a mailbox's address,
+//     which means "forward and keep a copy".
 //   - An "import" is an address list loaded from another system. An entry's
 //     Sources name the imports that contain it.
 //
@@ -192,7 +192,8 @@ func (m Mailbox) Key() string { return AddressKey(m.Address) }
 
 // Keys returns the keys for m's primary address and its aliases, in that order.
 // These must be unique in the directory, with one exception: a group may share
-// the primary address, in order to forward the mailbox's mail.
+// a mailbox's address if it includes itself, which means "forward and keep a
+// copy".
 func (m Mailbox) Keys() []string {
 	keys := []string{m.Key()}
 	for _, a := range m.Aliases {

@@ -220,7 +220,7 @@ func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 // earlier, so that queued mail can follow a change to the directory. An address
 // in a relay domain always goes to that domain's next hop. For any other,
 // Relocate returns false if the address no longer has a destination, or is now
-// a group with no mailbox behind it. l should come from [ForResolved].
+// a group that doesn't include itself. l should come from [ForResolved].
 //
 // domainWasListed specifies whether the recipient's domain was in the directory
 // when it was first resolved. If so, Relocate won't relay the recipient through
@@ -250,12 +250,12 @@ func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bo
 		return r, false
 	case m.domain.Kind == Relay: // we've accepted the mail, so relay it even if the address is now unlisted
 		return m.domain.relay(a), true
-	case m.isOnlyGroup():
+	case m.group != nil && !m.group.IncludesSelf():
 		return r, false
 	}
 
-	// destination ignores m.group, so a forwarded mailbox still gets the mail
-	// that was accepted for it.
+	// destination ignores m.group, so a group that includes itself yields only
+	// its own address's destination.
 	r = m.destination(l)
 	return r, r.Kind != Failed
 }
@@ -270,8 +270,8 @@ func MailboxDatabase(l Lookup, address string) (database string, ok bool) {
 }
 
 // IsAlias reports whether mail for address is only delivered to other
-// addresses, because it's either a mailbox's alias or a group with no mailbox
-// behind it.
+// addresses, because it's either a mailbox's alias or a group that doesn't
+// include itself.
 func IsAlias(l Lookup, address string) bool {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
@@ -280,7 +280,7 @@ func IsAlias(l Lookup, address string) bool {
 
 	m := findListed(l, a)
 	switch {
-	case m.isOnlyGroup():
+	case m.group != nil && !m.group.IncludesSelf():
 		return true
 	case m.mailbox == nil:
 		return false
