@@ -107,3 +107,11 @@ func TestAliasesThenARecipientListThatNamesThem(t *testing.T) {
 		t.Error("the recipient list turned an alias into a mailbox")
 	}
 }
+
+func TestImportedMailboxKeepsACopyOfForwardedMail(t *testing.T) {
+	b, c := newListedDomain(t)
+	group := api.AddressGroup{Address: "anna@x.test", Members: []string{"anna@x.test", "bob@x.test"}}
+	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Groups: []api.AddressGroup{group}})
+	importTable(t, c, "recipients", threeUsers)
+	expectMailboxes(t, b, "anna@x.test", "anna@x.test", "bob@x.test")
+}

@@ -167,7 +167,8 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 
 	// A plain recipient list names every valid address without saying what kind
 	// it is. If someone else has already made this one an alias or group, don't
-	// turn it into a mailbox.
+	// turn it into a mailbox. The exception is a group that includes itself,
+	// which needs the mailbox in order to keep a copy.
 	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
 	if !exists && isBareAddress && d.isOthersAliasOrGroup(mailbox.Key(), source) {
 		return
@@ -271,11 +272,12 @@ func hasOtherSource(sources []directory.Source, source string) bool {
 }
 
 // isOthersAliasOrGroup reports whether key is an alias or group that belongs,
-// at least in part, to someone other than source. key must not be a mailbox's
-// main address, because view.Mailbox matches those as well as aliases.
+// at least in part, to someone other than source. It ignores groups that include
+// themselves. key must not be a mailbox's main address, because view.Mailbox
+// matches those as well as aliases.
 func (d *directoryPlan) isOthersAliasOrGroup(key, source string) bool {
 	if g, ok := d.view.Group(key, directory.CurrentVersion); ok {
-		return !slices.Equal(g.Sources, []string{source})
+		return !g.IncludesSelf() && !slices.Equal(g.Sources, []string{source})
 	}
 	m, ok := d.view.Mailbox(key)
 	return ok && hasOtherSource(m.Sources, source)
