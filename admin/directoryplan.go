@@ -282,6 +282,7 @@ func (d *directoryPlan) finishPlan() error {
 	}
 
 	d.warn(d.verifyCheck.warnings...)
+	d.warnAboutEndedForwards()
 	for _, u := range d.needsForce {
 		d.warn(u.Text)
 	}

@@ -115,3 +115,40 @@ func TestImportedMailboxKeepsACopyOfForwardedMail(t *testing.T) {
 	importTable(t, c, "recipients", threeUsers)
 	expectMailboxes(t, b, "anna@x.test", "anna@x.test", "bob@x.test")
 }
+
+func TestEndOfAForwardWarnsToReimportTheRecipients(t *testing.T) {
+	others := numberedLines("alias%d@x.test bob@x.test", 30)
+	keepCopy := api.AddressGroup{Address: "anna@x.test", Members: []string{"anna@x.test", "bob@x.test"}}
+	for _, tt := range []struct {
+		name, path string
+		req        any
+		want       []string
+	}{
+		{"removed", "/v1/import", tableImport("virtual", others), []string{"anna@x.test"}},
+		{"keeps a copy", "/v1/directory", api.DirectoryRequest{Groups: []api.AddressGroup{keepCopy}}, keepCopy.Members},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b, c := newListedDomain(t)
+			importTable(t, c, "virtual", "anna@x.test bob@x.test\n"+others)
+			importTable(t, c, "recipients", threeUsers)
+
+			const warning = "there is no mailbox for anna@x.test; if a user should receive this mail, import recipients again"
+			if change := post[api.Change](t, c, tt.path, nil, tt.req); !slices.Contains(change.Warnings, warning) {
+				t.Errorf("got warnings %q", change.Warnings)
+			}
+			importTable(t, c, "recipients", threeUsers)
+			expectMailboxes(t, b, "anna@x.test", tt.want...)
+		})
+	}
+}
+
+func TestEndOfAForwardIsSilentIfTheMailboxRemains(t *testing.T) {
+	b, c := newListedDomain(t)
+	others := numberedLines("alias%d@x.test bob@x.test", 30)
+	importTable(t, c, "recipients", threeUsers)
+	importTable(t, c, "virtual", "anna@x.test anna@x.test, bob@x.test\n"+others)
+	if change := importTable(t, c, "virtual", others); len(change.Warnings) > 0 {
+		t.Errorf("got warnings %q", change.Warnings)
+	}
+	expectMailboxes(t, b, "anna@x.test", "anna@x.test")
+}

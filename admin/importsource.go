@@ -2,6 +2,7 @@ package admin
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -61,6 +62,45 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 			d.writeGroup(g, true /* exists */, x)
 		} else {
 			d.removeObject(ops.Group, g.Address, true /* exists */, formatGroup(g), []string{g.Key()})
+		}
+	}
+}
+
+// warnAboutEndedForwards warns about groups that the plan removes, or that start
+// to keep a copy, if no mailbox is there to receive the mail. importMailbox may
+// have skipped that mailbox because of the group. It doesn't record that, so we
+// name the other lists that have mailboxes in the same domain.
+func (d *directoryPlan) warnAboutEndedForwards() {
+	after := d.newPlannedDirectory()
+	ended := map[string][]string{} // domain key -> addresses
+	for key, next := range after.groups {
+		old, existed := d.view.Group(key, directory.CurrentVersion)
+		_, hasMailbox := after.Mailbox(key)
+		wasForward := existed && !old.IncludesSelf() && !old.IsCatchAll()
+		needsMailbox := next == nil || next.IncludesSelf()
+		if domain := d.domainOf(key); wasForward && needsMailbox && !hasMailbox && domain.RejectsUnlisted() {
+			ended[domain.Key()] = append(ended[domain.Key()], key)
+		}
+	}
+	if len(ended) == 0 {
+		return
+	}
+
+	lists := map[string][]string{} // domain key -> other sources with mailboxes there
+	for m := range uniqueMailboxes(d.view) {
+		domain := directory.DomainKey(m.Address[strings.LastIndexByte(m.Address, '@')+1:])
+		for _, name := range m.SourceNames() {
+			if name != d.source && !slices.Contains(lists[domain], name) {
+				lists[domain] = append(lists[domain], name)
+			}
+		}
+	}
+
+	for _, domain := range slices.Sorted(maps.Keys(ended)) {
+		if len(lists[domain]) > 0 {
+			slices.Sort(ended[domain])
+			d.warnf("there is no mailbox for %s; if a user should receive this mail, import %s again",
+				mail.Truncate(strings.Join(ended[domain], ", "), maxNameListBytes), strings.Join(lists[domain], ", "))
 		}
 	}
 }
