@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api/addressfile"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // newListedDomain returns a cluster that only accepts mail for the addresses
@@ -151,4 +152,21 @@ func TestEndOfAForwardIsSilentIfTheMailboxRemains(t *testing.T) {
 		t.Errorf("got warnings %q", change.Warnings)
 	}
 	expectMailboxes(t, b, "anna@x.test", "anna@x.test")
+}
+
+func TestRefusedForwardNamesTheRemedy(t *testing.T) {
+	b, c := newListedDomain(t)
+	importTable(t, c, "recipients", threeUsers)
+
+	forward := tableImport("virtual", "anna@x.test bob@x.test\n")
+	err := c.Post(t.Context(), "/v1/import", nil, forward, new(api.Change))
+	if !strings.Contains(fmt.Sprint(err), "mailraft directory mailbox remove anna@x.test") {
+		t.Errorf("got %v, want an error that names the remedy", err)
+	}
+
+	removal := api.DirectoryRequest{Remove: []api.ObjectName{{Kind: ops.Mailbox, Name: "anna@x.test"}}}
+	post[api.Change](t, c, "/v1/directory", nil, removal)
+	post[api.Change](t, c, "/v1/import", nil, forward)
+	importTable(t, c, "recipients", threeUsers)
+	expectMailboxes(t, b, "anna@x.test", "bob@x.test")
 }

@@ -8,6 +8,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
 )
 
 // This file applies an administrator's changes to the directory, and keeps
@@ -188,7 +189,12 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 	if mailbox, ok := c.stored.Mailbox(key); ok {
 		name := canonicalName(ops.Mailbox, mailbox.Address)
 		if !mayShare(name) && !c.superseded[name] {
-			return key + " belongs to mailbox " + mailbox.Address, true
+			reason = key + " belongs to mailbox " + mailbox.Address
+			if object.Kind == ops.Group && name.Name == key {
+				reason += "; to forward its mail and keep a copy, make it a member of the group; to keep no copy, first run: " +
+					phrase.ShellCommand("mailraft directory mailbox remove", mailbox.Address)
+			}
+			return reason, true
 		}
 	}
 
