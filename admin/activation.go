@@ -129,6 +129,14 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 		return resp, activate, nil
 	}
 
+	// Predict prepareSwitchover's refusal. It's only a warning here, because the
+	// plan helps the administrator decide whether to force the activation.
+	if !req.Force && !needsFinalSync(c.view, d, activate) {
+		if refusal := checkSeeded(c.view, d, req.Copy); refusal != nil {
+			resp.Warnings = append(resp.Warnings, "the activation will be refused: "+refusal.Error())
+		}
+	}
+
 	timedOut, cancel := limitPlanning(c.ctx)
 	defer cancel()
 	// Build the request that the activation would create. start.Exemption lets

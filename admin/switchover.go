@@ -82,7 +82,7 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 	}
 	c.openView()
 	d, _ := c.view.Database(activate.Database)
-	isNeeded := d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(c.view, d, activate.From)
+	isNeeded := needsFinalSync(c.view, d, activate)
 	switch {
 	case u.isForced && (!isNeeded || !isReplicationWorking(d.ReplicationOf(activate.Copy), c.now)):
 		return nil
@@ -103,6 +103,12 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 		return err
 	}
 	return c.runPhase(ops.Switchover, activate, finalSyncTimeout, u)
+}
+
+// needsFinalSync reports whether activate is a switchover: the copies are
+// partners, and the active one is healthy.
+func needsFinalSync(v *tables.View, d tables.Database, activate command.Activate) bool {
+	return d.ArePartners(activate.From, activate.Copy) && isKnownHealthy(v, d, activate.From)
 }
 
 // checkSeeded returns an error if the named copy is passive and may lack whole

@@ -316,6 +316,14 @@ func TestUnseededCopyIsOnlyActivatedByForce(t *testing.T) {
 		b.SetHealth("DB1", "a", !isActiveDead)
 
 		const path = "/v1/databases/DB1/activate"
+		for _, force := range []bool{false, true} {
+			dryRun := api.ActivateRequest{Copy: "b", Force: force, ChangeRequest: api.ChangeRequest{DryRun: true}}
+			warnings := post[api.Activation](t, c, path, nil, dryRun).Warnings
+			if asksForForce := strings.Contains(strings.Join(warnings, "\n"), "--copy b --force"); asksForForce == force {
+				t.Errorf("dry run with force=%v: got warnings %q", force, warnings)
+			}
+		}
+
 		err := c.Post(t.Context(), path, nil, api.ActivateRequest{Copy: "b"}, new(any))
 		if problem, ok := errors.AsType[*api.Problem](err); !ok || !problem.Forceable || rolesOf(t, c).Active != "a" {
 			t.Fatalf("got %v, want an error that requires force", err)
