@@ -90,6 +90,8 @@ type directoryPlan struct {
 	database               string   // database for new mailboxes, or "" to use their domain's
 	source                 string   // name of the external list being imported, if any; see importAddresses
 	newlyRestrictedDomains []string // keys of the relay domains that this import restricts to listed recipients
+
+	listedKeys map[string]bool // keys of the addresses in the external list, including skipped ones
 }
 
 func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {

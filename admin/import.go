@@ -133,6 +133,11 @@ func planImport(p *plan, req api.ImportRequest) error {
 		}
 		d.removeAddresses(surplus.objects)
 	} else {
+		d.listedKeys = usedAddresses(doc)
+		for _, address := range req.Skipped {
+			d.listedKeys[directory.AddressKey(address)] = true
+		}
+
 		if req.ListsRecipients {
 			d.enableRecipientLists(doc.Mailboxes)
 		}

@@ -7,6 +7,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -47,6 +48,7 @@ func (d *directoryPlan) guardImport() {
 	}
 	after := d.newPlannedDirectory()
 	d.guardUnlisted(after)
+	d.guardSkipped()
 
 	// First compare the removals with the number of addresses that this import
 	// manages. That catches an empty file even if most of the directory came
@@ -158,6 +160,21 @@ func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 
 	slices.Sort(keys)
 	return slices.Compact(keys)
+}
+
+// guardSkipped requires "force" to remove an address that is still in the file.
+// That happens when its entry is skipped, for example because the user has set
+// up forwarding that we can't import. Keeping the old entry instead would
+// silently ignore the forwarding, or leave a newly restricted group open.
+func (d *directoryPlan) guardSkipped() {
+	keys := slices.DeleteFunc(slices.Clone(d.removedKeys), func(key string) bool { return !d.listedKeys[key] })
+	if len(keys) == 0 {
+		return
+	}
+	slices.Sort(keys)
+	names := mail.Truncate(strings.Join(slices.Compact(keys), ", "), maxNameListBytes)
+	d.requireForce(ops.Import, d.source,
+		"the import would remove %s because of skipped entries; change those entries to keep receiving their mail", names)
 }
 
 // guardUnlisted requires "force" if a domain accepts mail for addresses not in

@@ -174,6 +174,10 @@ type ImportRequest struct {
 	// directory entries, such as an external domain, skip it with a warning
 	// instead of failing.
 	SkipForeign bool `json:"skip_foreign,omitempty"`
+	// For an import with a source: addresses that are in the source's file, but
+	// were left out of the document because their entries are unsupported.
+	// Removing one of them requires force.
+	Skipped []string `json:"skipped,omitempty"`
 	// Whether the client failed to read or parse the source's file. If so, the
 	// import fails, and the status reports it.
 	Unreadable bool `json:"unreadable,omitempty"`

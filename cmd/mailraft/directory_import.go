@@ -148,6 +148,7 @@ func importAddresses(s *session, name, format string, content []byte, req api.Im
 	}
 
 	req.Document = file.Document
+	req.Skipped = file.SkippedAddresses
 	// A recipient table lists every valid address in its domains, unlike an
 	// alias table, so relay domains can use it to reject all others.
 	req.ListsRecipients = format == addressfile.Recipients

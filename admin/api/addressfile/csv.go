@@ -137,6 +137,7 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 	switch {
 	// Skip the row if it can't be imported safely, or if x.addresses is empty.
 	case !r.checkRecord(x):
+		r.SkippedAddresses = append(r.SkippedAddresses, x.addresses...)
 	case len(x.targets) > 0:
 		// The main address becomes a group, and the aliases forward to it. The
 		// database column is ignored.

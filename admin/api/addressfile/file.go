@@ -62,7 +62,11 @@ type File struct {
 	Problems []Problem
 	Skipped  []Problem // unsupported entries omitted because of Options.Skip
 	Warnings []Problem // entries that Document may not fully reflect
-	objects  map[objectName]object
+	// SkippedAddresses holds the addresses of entries that were omitted
+	// entirely. The import must not mistake them for deleted ones.
+	SkippedAddresses []string
+
+	objects map[objectName]object
 }
 
 // objectName identifies a mailbox or group. An address that both keeps and
@@ -272,6 +276,8 @@ func (r *reader) addTargets(address string, targets []string) {
 	isCatchAll := strings.HasPrefix(address, directory.Wildcard+"@")
 
 	switch {
+	case len(targets) == 0: // none of them is supported
+		r.SkippedAddresses = append(r.SkippedAddresses, address)
 	case includesSelf && !isCatchAll:
 		r.addMailbox(address, "" /* database */, nil /* aliases */)
 	case includesSelf && !hasOthers:

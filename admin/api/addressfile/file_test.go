@@ -34,6 +34,20 @@ func describe(f *File) string {
 	return b.String()
 }
 
+func TestSkippedAddresses(t *testing.T) {
+	for format, content := range map[string]string{
+		Recipients: "ann@x.test smtp:[mx.x.test]\nbob@x.test OK\n",
+		Virtual:    "ann@x.test /var/mail/ann\nbob@x.test /var/mail/bob, cy@x.test\n",
+		Aliases:    "ann: :include:/etc/list\nbob: bob, |vacation\n",
+		CSV:        "address,forward\nann,Bob Berg\nbob,\n",
+	} {
+		f := Parse([]byte(content), Options{Format: format, Domain: "x.test", Skip: true})
+		if got := strings.Join(f.SkippedAddresses, " "); got != "ann@x.test" {
+			t.Errorf("%s: got %q, want ann@x.test", format, got)
+		}
+	}
+}
+
 func TestParse(t *testing.T) {
 	for _, tt := range []struct {
 		name string

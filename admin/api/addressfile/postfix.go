@@ -100,6 +100,7 @@ func (r *reader) readRecipients(content []byte) {
 		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
 		if isRoute {
 			r.unsupported("%s maps to a route, not a mailbox; add each domain with --next-hop or --database", key)
+			r.SkippedAddresses = append(r.SkippedAddresses, key)
 			return
 		}
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
