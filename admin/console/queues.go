@@ -44,7 +44,7 @@ type queueLine struct {
 	// Mark selects the status icon. Title and Kind describe the destination,
 	// such as "DB1" and "mailbox database".
 	Mark, Title, Kind      string
-	Since                  *timeText // how long the destination has been unavailable; nil if it's available
+	Since                  *timeText // how long the responding member has been unable to deliver; nil if it can
 	OldestAge              *timeText
 	Next                   string  // when the next attempt is due
 	Share                  float64 // length as a fraction of the longest queue's
@@ -53,7 +53,18 @@ type queueLine struct {
 	// Held is set if delivery is suspended, whether for this queue itself or by
 	// a wider suspension.
 	Held bool
+	// flow is the destination's state according to all members. It's empty for
+	// a domain routed by MX lookup, since the status combines those.
+	flow api.FlowState
 }
+
+// isDown reports whether the destination is known to be unavailable.
+func (l *queueLine) isDown() bool { return l.Since != nil || l.flow == api.FlowDown }
+
+// maxHealthyAge is how long a message can wait before its queue gets a warning
+// icon. It catches mail that is stuck without being deferred, for example
+// behind another member's circuit breaker.
+const maxHealthyAge = 5 * time.Minute
 
 // groupLine is the table row for one group of queued messages.
 type groupLine struct {
@@ -131,6 +142,11 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 				l.Since = snap.Age(u.Since)
 			}
 		}
+		for _, out := range snap.Status.Flow.Out {
+			if out.Queue == queue {
+				l.flow = out.State
+			}
+		}
 		l.Held = slices.ContainsFunc(suspended, func(k mail.QueueKey) bool { return k.Covers(queue) })
 		l.Next = describeNextAttempt(snap, &l)
 
@@ -138,12 +154,14 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 		switch {
 		case snap.Stopped: // there's no leader, so nothing is delivered
 			l.Mark = markNone
-		case l.Since != nil:
+		case l.isDown():
 			l.Mark = markNo
-		case l.Held, allDeferred:
+		case l.Held, allDeferred, l.flow == api.FlowSlow:
 			l.Mark = markWarn
 		case queue.Kind() == mail.QueueResubmit:
 			l.Mark = markAgain
+		case q.Oldest != 0 && q.Oldest < snap.Now.Add(-maxHealthyAge):
+			l.Mark = markWarn
 		}
 
 		list = append(list, l)
@@ -159,7 +177,7 @@ func describeNextAttempt(snap snapshot, l *queueLine) string {
 		return "when resumed"
 	case l.Switchover != 0:
 		return "after the switchover"
-	case l.Since != nil:
+	case l.isDown():
 		return "as soon as it responds"
 	case l.NextAttempt > snap.Now:
 		return "in " + formatSpan(l.NextAttempt.Sub(snap.Now))
