@@ -169,8 +169,9 @@ func TestResubmitADatabaseForAPeriod(t *testing.T) {
 	}
 }
 
-// Deleted mail stays in the Expunged folder, where the duplicate check finds it.
-func TestHelpdeskShortcutRestoresDeletedMail(t *testing.T) {
+// Deleted mail stays in the Expunged folder, where the duplicate check finds it,
+// so either default would surprise the helpdesk.
+func TestHelpdeskChoosesWhetherToDeliverDuplicates(t *testing.T) {
 	member := newFakeMember()
 	member.role = string(tables.RoleHelpdesk)
 	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(member.serve(t))}})
@@ -180,12 +181,24 @@ func TestHelpdeskShortcutRestoresDeletedMail(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dialog := c.base + "/requests/new?recipient=anna@example.test&"
-	_, page := c.get(dialog + shortcut.RawQuery)
-	if !strings.Contains(page, `<option value="true" selected>`) || !strings.Contains(page, "will appear twice") {
-		t.Errorf("the shortcut should allow duplicates, and say so:\n%s", page)
+	dialog := "/requests/new?recipient=anna@example.test&" + shortcut.RawQuery
+	_, page := c.get(c.base + dialog)
+	if !strings.Contains(page, "Deleted mail will not come back") || !strings.Contains(page, "will appear twice") {
+		t.Errorf("the dialog should give the drawbacks of both choices:\n%s", page)
 	}
-	if _, page := c.get(dialog); !strings.Contains(page, "Deleted mail will not come back") {
-		t.Errorf("the dialog doesn't say that deleted mail is skipped by default:\n%s", page)
+
+	form := url.Values{"token": {c.token()}, "reason": {"deleted by mistake"}}
+	member.takeChanges()
+	if code, text := c.post(dialog, form, nil); code != http.StatusBadRequest || len(member.takeChanges()) > 0 {
+		t.Errorf("mail was resubmitted without a choice: %d %s", code, text)
+	}
+
+	for _, choice := range []string{"true", "false"} {
+		form.Set("allow_duplicates", choice)
+		c.post(dialog, form, nil)
+		got := member.takeChanges()
+		if len(got) != 1 || strings.Contains(got[0], `"allow_duplicates":true`) != (choice == "true") {
+			t.Errorf("allow_duplicates=%s: got changes %q", choice, got)
+		}
 	}
 }

@@ -233,7 +233,7 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 	starts := []option{{"1h", "1 hour ago"}, {"12h", "12 hours ago"}, {"1d", "1 day ago"}, {"2d", "2 days ago"}, {"", "the oldest mail"}}
 	a := &action{
 		Title:   "Resubmit mail",
-		Text:    "Redeliver mail that is still in the Safety Net.",
+		Text:    "Redeliver mail that is still in the Safety Net. To restore a single message, search for it and resubmit it from its page.",
 		Example: "user emptied the mailbox by mistake",
 		Fields: []field{
 			{Name: "recipient", Label: "Mailbox", Value: recipient, Type: "email", Placeholder: "anna.berg@example.test"},
@@ -273,18 +273,31 @@ func (r *pageRequest) planResubmitMailbox() (*action, error) {
 func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequest) error {
 	a.Button = "Resubmit"
 	a.skipDryRun = true
+
+	// The helpdesk mostly restores deleted mail, so neither default would be
+	// safe. Skipping restores nothing, and delivering duplicates the rest.
+	choice := r.FormValue("allow_duplicates")
+	options := []option{{"false", "skip it"}, {"true", "deliver it again (restores deleted mail)"}}
+	if r.members.isHelpdesk() {
+		options = append([]option{{Text: "choose…"}}, options...)
+	} else if choice == "" {
+		choice = "false"
+	}
 	a.Fields = append(a.Fields, field{
 		Name:    "allow_duplicates",
 		Label:   "If the user still has a message, or deleted it recently",
-		Value:   r.FormValue("allow_duplicates"),
-		Options: []option{{"", "skip it"}, {"true", "deliver it again (restores deleted mail)"}},
+		Value:   choice,
+		Options: options,
 	})
-	req.AllowDuplicates = r.FormValue("allow_duplicates") == "true"
+	req.AllowDuplicates = choice == "true"
 	if req.AllowDuplicates {
 		a.Command += " --allow-duplicates"
 	}
 
 	a.commit = func(common api.ChangeRequest) (string, error) {
+		if choice == "" {
+			return "", api.BadRequestf("choose whether to skip messages that the user still has or deleted recently")
+		}
 		req.ChangeRequest = common
 		added, err := send[api.AddedRequest](r, "/v1/requests", req)
 		return "Request " + added.ID + " was created.", err
@@ -306,22 +319,26 @@ func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequ
 		deliveries := countDeliveries(p.Total.Sent)
 		a.Steps = []string{
 			fmt.Sprintf("%s will be resubmitted, taking %s.", deliveries, formatAbout(p.Duration)),
-			describeDuplicateChoice(req.AllowDuplicates),
+			describeDuplicateChoice(choice),
 		}
 		a.Button = "Resubmit " + deliveries
 	}
 	return err
 }
 
-// describeDuplicateChoice returns the drawback of allowing or skipping
-// duplicates. Skipping isn't harmless, because the check also finds deleted
-// mail in a folder that the user can't see.
-func describeDuplicateChoice(allowDuplicates bool) string {
-	if allowDuplicates {
-		return "Any of these messages that the user still has will appear twice."
+// describeDuplicateChoice returns the drawback of an "allow_duplicates" form
+// value, or of both values if choice is empty. Skipping isn't harmless, because
+// the check also finds deleted mail in a folder that the user can't see.
+func describeDuplicateChoice(choice string) string {
+	const duplicated = "Any of these messages that the user still has will appear twice."
+	const skipped = "Deleted mail will not come back if it is still in Trash or the hidden " + mail.ExpungedFolder + " folder."
+	switch choice {
+	case "":
+		return "With “skip it”: " + skipped + " With “deliver it again”: " + duplicated
+	case "true":
+		return duplicated
 	}
-	return "Deleted mail will not come back if it is still in Trash or the hidden " + mail.ExpungedFolder + " folder. " +
-		"To restore it, choose “deliver it again”."
+	return skipped + " To restore it, choose “deliver it again”."
 }
 
 // planRequestChange plans suspending, resuming or canceling a resubmit request.
