@@ -108,7 +108,9 @@ func (r *pageRequest) loadOverview() (view, error) {
 		o.Nets = append(o.Nets, drawSafetyNet(r.snapshot, &coverage.Items[i]))
 	}
 	o.Nets = busiestPanels(o.Nets)
-	o.Requests = describeRequests(r.snapshot, st.Requests.Items)
+	if o.Requests, err = r.describeOpenRequests(); err != nil {
+		return v, err
+	}
 
 	v.Regions = append(v.Regions, "running", "stale", "flow", "events", "charts")
 	if o.Nets != nil {

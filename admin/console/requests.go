@@ -58,16 +58,50 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 	return l
 }
 
-// describeRequests formats the top-level requests, skipping shadow requests.
-// Each line shows only the request's own counts, whereas loadRequest includes
-// those of its shadow requests.
+// describeRequests formats the top-level requests. Their counts include those
+// of the shadow requests in the same list.
 func describeRequests(snap snapshot, requests []api.Request) (lines []requestLine) {
+	shadows := map[string][]api.Request{} // by parent ID
+	for _, r := range requests {
+		if r.Parent != "" {
+			shadows[r.Parent] = append(shadows[r.Parent], r)
+		}
+	}
+
 	for _, r := range requests {
 		if r.Parent == "" {
-			lines = append(lines, describeRequest(snap, &r))
+			lines = append(lines, describeRequest(snap, includeShadows(r, shadows[r.ID])))
 		}
 	}
 	return lines
+}
+
+// includeShadows returns a copy of r with the counts of its shadow requests
+// added. After a member has failed, they may do most of the work.
+func includeShadows(r api.Request, shadows []api.Request) *api.Request {
+	for _, shadow := range shadows {
+		r.RequestTotal.Add(&shadow)
+		r.Skipped = slices.Concat(r.Skipped, shadow.Skipped)
+	}
+	return &r
+}
+
+// describeOpenRequests formats the top-level requests in the status. That omits
+// finished shadow requests, so we reload each request that has any children.
+func (r *pageRequest) describeOpenRequests() (lines []requestLine, err error) {
+	for _, request := range r.Status.Requests.Items {
+		if request.Parent != "" {
+			continue
+		}
+		doc := api.OneRequest{Request: request}
+		if len(request.Children) > 0 {
+			if doc, err = read[api.OneRequest](r, readTimeout, "/v1/requests/"+request.ID, nil); err != nil {
+				return nil, err
+			}
+		}
+		lines = append(lines, describeRequest(r.snapshot, includeShadows(doc.Request, doc.Shadows)))
+	}
+	return lines, nil
 }
 
 // IsOpen reports whether the request can still be suspended or canceled.
@@ -112,13 +146,6 @@ func (r *pageRequest) loadRequest() (view, error) {
 	id := r.PathValue("id")
 	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
 	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
-	// The embedded RequestTotal holds the request's own counts. Replace them
-	// with Total, which includes its shadow requests.
-	doc.RequestTotal = doc.Total
-	// Total doesn't cover skipped deliveries, so add those separately.
-	for _, shadow := range doc.Shadows {
-		doc.Skipped = append(doc.Skipped, shadow.Skipped...)
-	}
-	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, &doc.Request)}
+	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, includeShadows(doc.Request, doc.Shadows))}
 	return v, err
 }

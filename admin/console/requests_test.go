@@ -18,3 +18,23 @@ func TestRequestPageCountsDeliveriesSkippedByShadowRequests(t *testing.T) {
 		t.Errorf("the page does not show 3 skipped:\n%s", text)
 	}
 }
+
+func TestProgressIncludesFinishedShadowRequests(t *testing.T) {
+	parent := api.Request{ID: "8", State: api.RequestRunning, Children: []string{"9"}}
+	parent.Sent = 2
+	shadow := api.Request{ID: "9", State: api.RequestCompleted, Parent: "8", Ended: now}
+	shadow.Sent = 40
+	st := newStatus()
+	st.Requests.Items = []api.Request{parent}
+
+	c := startConsole(t)
+	c.member.set("GET /v1/status", st)
+	c.member.set("GET /v1/requests", api.List[api.Request]{Items: []api.Request{parent, shadow}})
+	c.member.set("GET /v1/requests/8", api.OneRequest{Request: parent, Total: api.RequestTotal{Sent: 42}, Shadows: []api.Request{shadow}})
+
+	for _, path := range []string{"/", "/requests", "/requests/8"} {
+		if _, text := c.get(c.base + path); !strings.Contains(text, "<dt>sent</dt><dd>42</dd>") {
+			t.Errorf("%s does not show 42 sent", path)
+		}
+	}
+}
