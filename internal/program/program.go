@@ -8,6 +8,7 @@ import (
 	"io"
 	"os/exec"
 	"strings"
+	"time"
 
 	"mailraft/internal/system"
 )
@@ -23,12 +24,18 @@ func Run(ctx context.Context, input string, argv ...string) (string, error) {
 	return out, err
 }
 
+// waitDelay is how long we wait for a program's output to be closed once it has
+// exited or been killed. Its children may keep the pipes open indefinitely.
+// Running out of time is an error, because the output may be incomplete.
+const waitDelay = 5 * time.Second
+
 // Capture runs a program and returns its standard output and its standard
 // error, the latter with surrounding whitespace trimmed. input may be nil.
 func Capture(ctx context.Context, input io.Reader, name string, args ...string) (out, errOut string, err error) {
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &stdout, &stderr
+	cmd.WaitDelay = waitDelay
 	err = system.Run(cmd)
 	return stdout.String(), strings.TrimSpace(stderr.String()), err
 }
