@@ -114,7 +114,7 @@ func (f *Frontend) acceptClients(p *port) {
 }
 
 // serveClient forwards a client to the best available member. It rejects the
-// client if a session limit has been reached or no member is available.
+// client if a limit has been reached or no member is available.
 func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
 	sess := newSession(client)
 	defer sess.close()

@@ -259,6 +259,51 @@ func TestOneClientCannotUseUpTheSessions(t *testing.T) {
 	}
 }
 
+// Each connection ties up a local port for a minute after it's closed, so the
+// session limits alone don't stop a client from using them all.
+func TestOneClientCannotUseUpThePorts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const maxSessions = 20
+		var sessions Sessions
+		from := func(host byte) *session {
+			return &session{network: netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 0, 2, host}), 32)}
+		}
+		expectAdmitted := func(host byte, want int) {
+			t.Helper()
+			got := 0
+			for range 10_000 {
+				sess := from(host)
+				if _, rejection := sessions.acquire(sess, maxSessions); rejection == nil {
+					got++
+					sessions.release(sess)
+				}
+			}
+			if got != want {
+				t.Errorf("client %d had %d connections admitted, want %d", host, got, want)
+			}
+		}
+
+		expectAdmitted(1, 6000)
+		expectAdmitted(2, 6000)
+
+		// Rejected connections don't delay the client's recovery.
+		time.Sleep(time.Second)
+		expectAdmitted(1, 100)
+
+		// A rejected connection doesn't evict anyone from a full frontend.
+		for n := range byte(maxSessions) {
+			sessions.acquire(from(10+n/2), maxSessions)
+		}
+		evicted, rejection := sessions.acquire(from(1), maxSessions)
+		if evicted != nil {
+			t.Error("a client over the rate limit evicted a session")
+		}
+		if want := reply.ConnectionRate.Reply(); rejection == nil || rejection.String() != want.String() {
+			t.Errorf("got %v, want %v", rejection, want)
+		}
+	})
+}
+
 func TestFullFrontendEvictsFromTheBusiestClient(t *testing.T) {
 	f := startFrontend(t, startMember(t, "near"))
 	expect := func(host byte, want string) *net.TCPConn {

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 )
@@ -17,13 +18,14 @@ import (
 // with the most sessions has to give one up. We can't leave that to the
 // members, because together they may have room for more sessions than we do,
 // and a client that stops reading keeps its session here after the member has
-// finished.
+// finished. It also enforces connectionRate.
 //
 // The zero value is ready to use. Sessions is safe for concurrent use.
 type Sessions struct {
 	mu        sync.Mutex
 	total     int
 	byNetwork map[netip.Prefix]map[*session]bool
+	limiter   *limit.Limiter // enforces connectionRate
 }
 
 // session is one client connection.
@@ -55,6 +57,15 @@ func (sess *session) recordActivity() { sess.lastActive.Store(time.Now().UnixNan
 // of the total, such as 1,000 sessions out of 10,000.
 const sessionShares = 10
 
+// connectionRate limits each client's new sessions, so that one client can't
+// use up our local ports. By default, Linux has about 28,000 for each member,
+// and keeps a closed connection's port for a minute (TIME_WAIT). The members'
+// own limit doesn't help, because it applies after we've connected.
+//
+// No client is exempt, so the rate has to leave room for a bulk relay. With the
+// initial burst, a client can hold about 12,000 ports.
+var connectionRate = limit.Rate{Count: 6000, Per: time.Minute}
+
 // clientNetwork returns the prefix that counts as a single client. That's one
 // address for IPv4, and a /48 for IPv6, since one customer may have a prefix
 // that large.
@@ -69,9 +80,17 @@ func clientNetwork(client net.Conn) netip.Prefix {
 func (s *Sessions) acquire(sess *session, maxSessions int) (evicted *session, rejection *mail.Reply) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.byNetwork == nil {
+		s.byNetwork = map[netip.Prefix]map[*session]bool{}
+		s.limiter = limit.New(connectionRate)
+	}
+
 	held := len(s.byNetwork[sess.network])
 	if held >= maxSessions/sessionShares {
 		return nil, reply.BusyClient.Reply()
+	}
+	if !s.limiter.Allow(sess.network, time.Now()) {
+		return nil, reply.ConnectionRate.Reply()
 	}
 
 	if s.total >= maxSessions {
@@ -85,9 +104,6 @@ func (s *Sessions) acquire(sess *session, maxSessions int) (evicted *session, re
 		s.remove(evicted)
 	}
 
-	if s.byNetwork == nil {
-		s.byNetwork = map[netip.Prefix]map[*session]bool{}
-	}
 	if held == 0 {
 		s.byNetwork[sess.network] = map[*session]bool{}
 	}

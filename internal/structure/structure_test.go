@@ -61,7 +61,7 @@ var importTable = []struct {
 	{pkg: "cluster/transport", only: []string{"cluster/transport", "cluster/port", "cluster/pki", "internal/mail"}, why: "does not interpret the messages of Raft"},
 	{pkg: "cluster/replica", not: []string{raft}, only: []string{"cluster/replica", "cluster/port", "cluster/pki", "store/content", "internal/await", "internal/mail"}, why: "content is replicated outside of the log"},
 	{pkg: "smtpd", only: []string{"smtpd", "internal/await", "internal/limit", "internal/files", "internal/metric", "internal/mail"}, why: "needs only a queue that accepts messages"},
-	{pkg: "frontend", only: []string{"smtpd/ingress", "admin", "internal/metric", "internal/mail"}, why: "passes bytes, and has neither keys nor state"},
+	{pkg: "frontend", only: []string{"smtpd/ingress", "admin", "internal/limit", "internal/metric", "internal/mail"}, why: "passes bytes, and has neither keys nor state"},
 	{pkg: "smtpd/users", not: []string{goSMTP}, only: []string{"internal/files"}, why: "checks passwords independently of SMTP"},
 	{pkg: "smtpd/wire", not: []string{goSMTP}, only: []string{"internal/limit", "internal/mail"}, why: "processes the connection before the SMTP library"},
 	{pkg: "internal/limit", only: []string{"internal/mail"}, why: "does not interpret what it limits"},

@@ -15,6 +15,8 @@ var (
 			enforcingSetting("sessions-per-client")
 
 	// ConnectionRate is sent when the client exceeds its connection rate limit.
+	// A frontend also has [a fixed limit of its
+	// own](../standalone/frontend.md#connection-rate-limit).
 	ConnectionRate = define(Connect, 421, "4.7.0", "Too many new connections from your address, try again later").
 			enforcingSetting("connection-rate")
 
