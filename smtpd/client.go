@@ -117,9 +117,13 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 		s.stats.countLimit(e.Limit)
 	}
 
+	cl := clientOf(c)
+	if cl != nil {
+		s.reportRejection(cl, stage, c.Command(), line)
+	}
+
 	// Excess recipients count toward neither Limits.MaxErrors nor
 	// Limits.RecipientRate, so logging each one would let a client flood the log.
-	cl := clientOf(c)
 	if cl != nil && e == reply.TooManyRecipients {
 		if cl.loggedExcess {
 			return
@@ -130,7 +134,6 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	args := []any{"stage", stage, "reply", line, "command", mail.CleanText(c.Command(), maxLoggedCommand)}
 	if cl != nil {
 		args = append(args, "session", cl.sessionID, "remote", cl.ipText, "sender", cl.sender())
-		s.reportRejection(cl, stage, c.Command(), line)
 	}
 	s.log.Info("rejected", args...)
 }

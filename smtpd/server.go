@@ -93,8 +93,7 @@ type Config struct {
 	// Rejected is called synchronously before each 4xx or 5xx reply, so that
 	// the rejection can be recorded for administrators to search. It isn't
 	// called when a connection limit turns a client away as soon as it
-	// connects, or for a transaction's excess recipients after the first.
-	// Envelope fields that aren't known are left empty.
+	// connects. Envelope fields that aren't known are left empty.
 	Rejected func(client mail.Trace, e mail.Envelope, reply string)
 
 	AuthFailureDelay time.Duration // reply delay added by each failed login; defaults to 1s

@@ -97,28 +97,33 @@ func TestRecipientLimit(t *testing.T) {
 	}
 }
 
-func TestExcessRecipientsAreReportedOncePerTransaction(t *testing.T) {
+func TestExcessRecipientsAreAllReportedButLoggedOncePerTransaction(t *testing.T) {
 	cfg := testConfig(&queue{})
 	cfg.Limits.MaxRecipients = 1
 	reports := 0
 	cfg.Rejected = func(mail.Trace, mail.Envelope, string) { reports++ }
+	var log strings.Builder
+	cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 
-	const transactions = 2
+	const transactions, excess = 2, 5
 	virtualServer(t, cfg, Listener{}, func(t *testing.T, _ *Server, l *pipes) {
 		p := l.dial(t)
 		p.cmd("EHLO x", "250")
 		for range transactions {
 			p.send(envelope)
 			p.want("250", "250")
-			for range 5 {
+			for range excess {
 				p.cmd("RCPT TO:<d@example.org>", "452")
 			}
 			p.cmd("RSET", "250")
 		}
 	})
 
-	if reports != transactions {
-		t.Errorf("%d rejections were reported, want %d", reports, transactions)
+	if want := transactions * excess; reports != want {
+		t.Errorf("%d rejections were reported, want %d", reports, want)
+	}
+	if logged := strings.Count(log.String(), "Too many recipients"); logged != transactions {
+		t.Errorf("%d rejections were logged, want %d", logged, transactions)
 	}
 }
 
