@@ -392,8 +392,9 @@ func (d *delivery) finishLMTP() (reusable bool) {
 		// any extras. A rejection may belong to another recipient, so we trust
 		// it only if we're sure that we saw every reply: no result is Uncertain
 		// or Down (reusable), and the reply to QUIT arrived.
-		surplus, gotQuitReply := d.quit()
-		mayBeShifted := rejected && !(reusable && gotQuitReply)
+		surplus, quitErr := d.quit()
+		canceled = canceled || errors.Is(quitErr, net.ErrClosed)
+		mayBeShifted := rejected && !(reusable && quitErr == nil)
 		ambiguous = ambiguous || mayBeShifted || !d.matchReplies(surplus)
 		reusable = false
 		if !canceled && (ambiguous || len(surplus) > 0) {

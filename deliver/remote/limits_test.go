@@ -203,6 +203,12 @@ func TestCancelingBetweenLMTPRepliesDoesNotLimitRecipients(t *testing.T) {
 			wantResults:    "550 451u 451u",
 			wantRecipients: "[2 3]",
 		},
+		{
+			name:           "while checking for surplus replies",
+			script:         script{"RCPT r0@x.test": "550 5.1.1 no", "DOT r1@x.test": "552 5.2.2 full", "QUIT": staySilent},
+			wantResults:    "550 451u 451u",
+			wantRecipients: "[2 3]",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -215,9 +221,11 @@ func TestCancelingBetweenLMTPRepliesDoesNotLimitRecipients(t *testing.T) {
 					return socketPipe{Conn: c}, err
 				}
 
-				// send cancels the delivery long before the reply times out.
+				// Cancel the delivery before any reply times out.
+				ctx, cancel := context.WithTimeout(t.Context(), quitTimeout/2)
+				defer cancel()
 				a := newAttempt("lmtp://192.0.2.9:24", makeRecipients(3)...)
-				wantResults(t, send(t, tr, a), tt.wantResults)
+				wantResults(t, tr.Deliver(ctx, a), tt.wantResults)
 
 				f.setScript(nil)
 				wantResults(t, send(t, tr, a), "250 250 250")

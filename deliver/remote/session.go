@@ -322,9 +322,10 @@ func (s *session) wakeOrClose() bool {
 
 // quit sends QUIT and closes the connection. It returns any replies that
 // preceded the 221, which reveal that the server sent more than we expected,
-// and whether the 221 arrived in time. Only call it between transactions. In
-// the middle of a message, the server would treat QUIT as content.
-func (s *session) quit() (surplus []mail.Reply, complete bool) {
+// and an error if the 221 didn't arrive in time. Only call it between
+// transactions. In the middle of a message, the server would treat QUIT as
+// content.
+func (s *session) quit() (surplus []mail.Reply, _ error) {
 	defer s.conn.Close()
 	end := time.Now().Add(quitTimeout)
 	_ = s.conn.SetDeadline(end)
@@ -332,7 +333,7 @@ func (s *session) quit() (surplus []mail.Reply, complete bool) {
 	for {
 		r, err := s.conn.readReply(&command{timeout: time.Until(end)})
 		if err != nil || r.Code == 221 {
-			return surplus, err == nil
+			return surplus, err
 		}
 		surplus = append(surplus, r)
 	}
