@@ -73,9 +73,8 @@ def list_named_paths(settings):
 
 
 def list_parents(paths):
-    """Returns the directories above paths, except top-level ones. The "/." makes tar follow a symlink."""
-    parents = {parent for path in paths for parent in list(pathlib.Path(path).parents)[:-2]}
-    return sorted(f"{parent}/." for parent in parents if parent.is_dir())
+    """Returns the directories above paths, except top-level ones."""
+    return {str(parent) for path in paths for parent in list(pathlib.Path(path).parents)[:-2]}
 
 
 def list_bound_settings(settings, addresses):
@@ -219,6 +218,8 @@ class Survey:
         web = read_settings(find(*APACHE_SETTINGS, *NGINX_SETTINGS))
         # Without -P, Dovecot 2.3 hides the path of its TLS key.
         files, directories = list_named_paths("\n".join([self.run("doveconf -nP"), postfix, web, read_settings(find(*RSPAMD_SETTINGS))]))
+        # Extra paths are copied first, and tar can't replace a directory that it has created with a symlink.
+        extra_parents = [path for path in list_parents(self.module.params["paths"]) if os.path.isdir(path) and not os.path.islink(path)]
         fields = dict(re.findall(r"(?m)^(\w+)\t *(.*)", self.run("doveadm user", self.module.params["user"])))
         floating_ip = "".join(re.findall(r"virtual_ipaddress {\s*([\d.]+)", read("/etc/keepalived/keepalived.conf"))[:1])
         addresses = {i["address"].split("/")[0] for i in host["interfaces"] if i["name"] not in ("lo", "wg0")} - {floating_ip}
@@ -240,7 +241,7 @@ class Survey:
             "storage": describe_storage(fields, dovecot),
             "system_users": sorted(set(self.run("doveadm user *").split()) & {account.pw_name for account in pwd.getpwall()}),
             # The parent directories' permissions may be all that protects a key.
-            "named_paths": files + list_parents(files + self.module.params["paths"]),
+            "named_paths": sorted({*files, *list_parents(files), *extra_parents}),
             "other_paths": sorted({*web_content, *self.list_unpackaged(directories)}),
             "missing_paths": [path for path in self.module.params["paths"] if not os.path.exists(path)],
             "sqlite_files": [path for path in files if is_sqlite(path)],
