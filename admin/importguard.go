@@ -174,7 +174,8 @@ func (d *directoryPlan) guardSkipped() {
 	slices.Sort(keys)
 	names := mail.Truncate(strings.Join(slices.Compact(keys), ", "), maxNameListBytes)
 	d.requireForce(ops.Import, d.source,
-		"the import would remove %s because of skipped entries; change those entries to keep receiving their mail", names)
+		"the import would remove %s because of skipped entries; to keep receiving their mail, change those entries, "+
+			"or add the addresses by hand after forcing the import", names)
 }
 
 // guardUnlisted requires "force" if a domain accepts mail for addresses not in

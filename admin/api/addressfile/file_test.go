@@ -36,7 +36,7 @@ func describe(f *File) string {
 
 func TestSkippedAddresses(t *testing.T) {
 	for format, content := range map[string]string{
-		Recipients: "ann@x.test smtp:[mx.x.test]\nbob@x.test OK\n",
+		Recipients: "ann smtp:[mx.x.test]\nbob@x.test OK\n",
 		Virtual:    "ann@x.test /var/mail/ann\nbob@x.test /var/mail/bob, cy@x.test\n",
 		Aliases:    "ann: :include:/etc/list\nbob: bob, |vacation\n",
 		CSV:        "address,forward\nann,Bob Berg\nbob,\n",

@@ -100,6 +100,9 @@ func (r *reader) readRecipients(content []byte) {
 		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
 		if isRoute {
 			r.unsupported("%s maps to a route, not a mailbox; add each domain with --next-hop or --database", key)
+			if !strings.Contains(key, "@") && r.Domain != "" {
+				key += "@" + r.Domain
+			}
 			r.SkippedAddresses = append(r.SkippedAddresses, key)
 			return
 		}
