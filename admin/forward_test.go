@@ -170,3 +170,21 @@ func TestRefusedForwardNamesTheRemedy(t *testing.T) {
 	importTable(t, c, "recipients", threeUsers)
 	expectMailboxes(t, b, "anna@x.test", "bob@x.test")
 }
+
+// Removing a mailbox would drop its aliases, so it needs a different remedy.
+func TestRefusedForwardOfMailboxWithAliases(t *testing.T) {
+	b, c := newListedDomain(t)
+	const csv = "address,aliases,members\nanna@x.test,a.berg@x.test,%s\nbob@x.test,,\n"
+	importTable(t, c, "csv", fmt.Sprintf(csv, ""))
+
+	err := c.Post(t.Context(), "/v1/import", nil, tableImport("virtual", "anna@x.test bob@x.test\n"), new(api.Change))
+	if !strings.Contains(fmt.Sprint(err), "members column") {
+		t.Errorf("got %v, want an error that names the remedy", err)
+	}
+
+	forward := tableImport("csv", fmt.Sprintf(csv, "bob@x.test"))
+	forward.Force = true // it moves most of this small directory
+	post[api.Change](t, c, "/v1/import", nil, forward)
+	expectMailboxes(t, b, "anna@x.test", "bob@x.test")
+	expectMailboxes(t, b, "a.berg@x.test", "bob@x.test")
+}

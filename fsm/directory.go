@@ -191,8 +191,7 @@ func (c *addressClaims) findConflict(object command.ObjectName, key string, shar
 		if !mayShare(name) && !c.superseded[name] {
 			reason = key + " belongs to mailbox " + mailbox.Address
 			if object.Kind == ops.Group && name.Name == key {
-				reason += "; to forward its mail and keep a copy, make it a member of the group; to keep no copy, first run: " +
-					phrase.ShellCommand("mailraft directory mailbox remove", mailbox.Address)
+				reason += "; " + adviseForwarding(mailbox)
 			}
 			return reason, true
 		}
@@ -277,4 +276,13 @@ func setNextHops(t *tables.Tx, c command.NextHops) command.Result {
 		}
 	}
 	return command.Result{Count: n}
+}
+
+// adviseForwarding tells the administrator how to forward m's mail.
+func adviseForwarding(m directory.Mailbox) string {
+	const keepCopy = "to forward its mail and keep a copy, make it a member of the group; "
+	if len(m.Aliases) > 0 {
+		return keepCopy + "to keep no copy, use the members column of its CSV file, or remove the mailbox and forward each of its aliases too"
+	}
+	return keepCopy + "to keep no copy, first run: " + phrase.ShellCommand("mailraft directory mailbox remove", m.Address)
 }
