@@ -55,7 +55,8 @@ import (
 //
 //   - soft_bounce keeps mail queued if a member rejects it.
 //   - STARTTLS is ignored on loopback, because a filtering proxy couldn't read
-//     an encrypted session.
+//     an encrypted session. All other extensions must be used. Without 8BITMIME,
+//     for example, Postfix would re-encode messages.
 //   - inet_interfaces and myhostname are overridden so that Postfix's loop
 //     detection doesn't mistake a member for Postfix itself.
 const transportEntry = "mailraft unix - - n - - smtp -o syslog_name=postfix/mailraft -o soft_bounce=yes " +
@@ -63,6 +64,7 @@ const transportEntry = "mailraft unix - - n - - smtp -o syslog_name=postfix/mail
 	"-o smtp_tls_security_level=may -o smtp_tls_wrappermode=no -o smtp_tls_policy_maps= -o smtp_sasl_auth_enable=no " +
 	"-o smtp_bind_address= -o smtp_bind_address6= -o smtp_fallback_relay= -o smtp_generic_maps= -o smtp_body_checks= " +
 	"-o smtp_header_checks= -o smtp_mime_header_checks= -o smtp_nested_header_checks= " +
+	"-o smtp_never_send_ehlo=no -o smtp_discard_ehlo_keywords= -o smtp_reply_filter= " +
 	"-o smtp_discard_ehlo_keyword_address_maps=inline:{{127.0.0.1=starttls,silent-discard}} " +
 	"-o inet_interfaces=localhost -o myhostname=postfix.localhost"
 
@@ -71,6 +73,11 @@ const transportEntry = "mailraft unix - - n - - smtp -o syslog_name=postfix/mail
 // which only sends its greeting when one of its few workers is free. Every
 // burst of mail would be deferred for minutes.
 const shortHeloTimeout = " -o smtp_helo_timeout=10s"
+
+// keepLongLines stops Postfix from folding lines after 998 characters, which
+// breaks links and DKIM signatures. dovecot-lda and virtual(8) store such lines
+// intact. We don't use it with a filter, which has only ever had folded lines.
+const keepLongLines = " -o smtp_line_length_limit=0"
 
 // siteTransportParameters are the main.cf parameters that can route mail to the mailboxes.
 var siteTransportParameters = []string{"virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "fallback_transport"}
@@ -490,7 +497,7 @@ func (r Routes) Pending(ctx context.Context, plan Settings) (settings Settings, 
 func (r Routes) serviceEntries() []string {
 	transport := transportEntry
 	if r.Filter == "" {
-		transport += shortHeloTimeout
+		transport += shortHeloTimeout + keepLongLines
 	}
 	if r.AddsOriginalTo {
 		// This flag makes smtp(8) add X-Original-To.

@@ -190,6 +190,18 @@ func TestHeloTimeoutIsShortUnlessThereIsAFilter(t *testing.T) {
 	}
 }
 
+func TestTransportDoesNotFoldOrReencodeMessages(t *testing.T) {
+	useConfig(t, "virtual_transport = dovecot\nsmtp_discard_ehlo_keywords = 8bitmime\nsmtp_never_send_ehlo = yes\n")
+	connect(t, Settings{}, members)
+
+	overrides, err := readPostconf(t.Context(), "-Px")
+	for name, want := range map[string]string{"smtp_line_length_limit": "0", "smtp_discard_ehlo_keywords": "", "smtp_never_send_ehlo": "no"} {
+		if got, isSet := overrides["mailraft/unix/"+name]; !isSet || got != want {
+			t.Errorf("%s: got %q (overridden: %t), want %q: %v", name, got, isSet, want, err)
+		}
+	}
+}
+
 func TestAllUnsupportedRoutesAreReportedTogether(t *testing.T) {
 	useConfig(t, `transport_maps = $both
 both = inline:{ a.example=smtp:x, example.org=lmtp:192.0.2.99 } inline:{ anna@example.org=dovecot }
