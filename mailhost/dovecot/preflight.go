@@ -165,16 +165,12 @@ func (a *configAdditions) checkHiddenNamespaces() error {
 	return found.join()
 }
 
-// CheckLMTP checks that mail for addresses can be delivered over LMTP instead
-// of by the current delivery agent, with the same plugins, mail location, Sieve
-// scripts, quotas and automatic creation of folders as dovecot-lda. delimiters
-// is Postfix's recipient_delimiter. The LMTP listener doesn't have to exist
-// yet.
+// CheckLMTP checks that mail can be delivered over LMTP instead of by the
+// current delivery agent, with the same plugins, mail location, Sieve scripts,
+// quotas and automatic creation of folders as dovecot-lda. LMTP must also accept
+// addresses, if there are any. delimiters is Postfix's recipient_delimiter. The
+// LMTP listener doesn't have to exist yet.
 func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters string) error {
-	if len(addresses) == 0 {
-		return nil
-	}
-
 	var found preflightErrors
 	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
 		if s.site.getFor("lda", name) == "yes" && s.site.getFor("lmtp", name) != "yes" {
@@ -209,6 +205,20 @@ func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters st
 			delimiters)
 	}
 	return found.join()
+}
+
+// CheckGuessedAddresses returns an error if LMTP can't find the user for one of
+// addresses, which may not exist. Unlike CheckLMTP, it must not suggest dropping
+// the domain: if logins differ from addresses, that would satisfy this check and
+// make all real mail bounce.
+func (s *Setup) CheckGuessedAddresses(ctx context.Context, addresses []string) error {
+	for _, address := range addresses {
+		if s.isUnknownToLMTP(ctx, address) {
+			return fmt.Errorf("cannot verify that Dovecot's LMTP service finds users by address, because it doesn't know %s, "+
+				`which was only a guess; try a real address with "doveadm user -x %s ADDRESS"`, address, asLMTP[s.Version])
+		}
+	}
+	return nil
 }
 
 // deliverySetting matches the paths of the settings that decide where, or

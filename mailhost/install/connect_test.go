@@ -2,6 +2,7 @@ package install
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"slices"
@@ -137,6 +138,22 @@ func TestUnlistableVirtualMailboxesNeedConfirmation(t *testing.T) {
 	s.Outputs["postmap -q - sqlite:/etc/postfix/users.cf"] = "exit status 1\n"
 	if err := Join(t.Context(), s.options); err == nil || !strings.Contains(err.Error(), "--confirm "+confirmVirtualUsers) {
 		t.Errorf("got %v, want a request to confirm", err)
+	}
+
+	s.options.Confirmations = []string{confirmVirtualUsers}
+	s.Must(Join(t.Context(), s.options))
+}
+
+// The login "anna" may belong to anna.smith@example.org.
+func TestUnknownGuessedAddressOnlyNeedsConfirmation(t *testing.T) {
+	s := newTestServer(hosttest.New(t, "Debian-prepared"))
+	s.Postconf("-M", "dovecot/unix=dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipient}")
+	s.Postconf("-e", "virtual_transport=dovecot")
+	s.Postconf("-e", "virtual_mailbox_domains=example.net")
+	s.Outputs["doveadm user -u -x service=lmtp -- anna@example.net"] = "exit status 67\n"
+	text := fmt.Sprint(Join(t.Context(), s.options))
+	if !strings.Contains(text, "--confirm "+confirmVirtualUsers) || strings.Contains(text, "auth_username_format") {
+		t.Errorf("got %s, want a request to confirm, without advice to drop the domain", text)
 	}
 
 	s.options.Confirmations = []string{confirmVirtualUsers}

@@ -30,7 +30,7 @@ const (
 	// The mail in a new server's Postfix queue is its own, and wasn't copied by
 	// cloning another server.
 	confirmOwnQueue = "own-queue"
-	// Every address in virtual_mailbox_maps is a Dovecot user.
+	// Dovecot finds a user for every virtual mailbox address.
 	confirmVirtualUsers = "virtual-users"
 )
 

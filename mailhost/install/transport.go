@@ -56,7 +56,8 @@ func (h *host) checkPostfixRoutes() error {
 	// during the initial installation, when nothing has been saved yet, because
 	// one new user must not block a repair or a replacement.
 	if len(routes.Originals) > 0 && len(h.saved.PostfixOriginals) == 0 {
-		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users), h.checkVirtualMailboxes(routes, users))
+		err = errors.Join(err, h.dovecot.CheckLowerCase(h.ctx, users),
+			h.checkVirtualMailboxes(routes, users), h.checkGuessedRecipients(routes))
 	}
 	// If Postfix adds a Delivered-To header now, Dovecot must add it once we've
 	// rerouted the mail.
@@ -66,24 +67,38 @@ func (h *host) checkPostfixRoutes() error {
 	if routes.FilesByExtension {
 		err = errors.Join(err, h.dovecot.CheckFilesByExtension())
 	}
-	return errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.SampleRecipients, routes.Delimiters), postfix.CheckBouncePort(h.ctx))
+	if movesToLMTP := len(routes.SampleRecipients)+len(routes.GuessedRecipients) > 0; movesToLMTP {
+		err = errors.Join(err, h.dovecot.CheckLMTP(h.ctx, routes.SampleRecipients, routes.Delimiters))
+	}
+	return errors.Join(err, postfix.CheckBouncePort(h.ctx))
 }
 
 // checkVirtualMailboxes returns an error if replacing virtual(8) would make mail
 // bounce. If we can't tell, the admin has to check and confirm.
 func (h *host) checkVirtualMailboxes(routes postfix.Routes, users []string) error {
-	confirmed := slices.Clone(h.Confirmations)
-	if h.saved.Pairing != nil {
-		confirmed = append(confirmed, h.saved.Pairing.Confirmations...)
-	}
-
 	unverified, err := routes.CheckVirtualMailboxes(h.ctx, users)
-	if err != nil || len(unverified) == 0 || slices.Contains(confirmed, confirmVirtualUsers) {
+	if err != nil || len(unverified) == 0 || h.hasConfirmedVirtualUsers() {
 		return err
 	}
 	return fmt.Errorf("the addresses in %s are not verified, because Postfix can't list them, and mail will bounce for any that "+
 		`"doveadm user '*'" doesn't show; turn those into aliases, then add --confirm %s`,
 		strings.Join(unverified, " and "), strings.Join(append(slices.Clone(h.Confirmations), confirmVirtualUsers), ","))
+}
+
+// checkGuessedRecipients asks the admin to try a real address and confirm, if
+// Dovecot doesn't know the ones that we had to guess.
+func (h *host) checkGuessedRecipients(routes postfix.Routes) error {
+	err := h.dovecot.CheckGuessedAddresses(h.ctx, routes.GuessedRecipients)
+	if err == nil || h.hasConfirmedVirtualUsers() {
+		return nil
+	}
+	return fmt.Errorf(`%w; if that works, add --confirm %s; otherwise see "Usernames without a domain" in docs/install/installers.md`,
+		err, strings.Join(append(slices.Clone(h.Confirmations), confirmVirtualUsers), ","))
+}
+
+func (h *host) hasConfirmedVirtualUsers() bool {
+	wasConfirmed := h.saved.Pairing != nil && slices.Contains(h.saved.Pairing.Confirmations, confirmVirtualUsers)
+	return wasConfirmed || slices.Contains(h.Confirmations, confirmVirtualUsers)
 }
 
 var errNoRoute = errors.New("the Postfix service is stopped or does not deliver to Dovecot on this host; " +

@@ -131,6 +131,11 @@ type Routes struct {
 	// up users differently from the current delivery agent. There are none if
 	// Postfix already uses LMTP.
 	SampleRecipients []string
+	// GuessedRecipients stand in for samples if a username has no domain and we
+	// can't find its address. They may not exist, since a login can differ from
+	// the local part, so it proves nothing if Dovecot rejects them.
+	GuessedRecipients []string
+
 	Delimiters       string // recipient_delimiter: characters that start an address extension
 	FilesByExtension bool   // dovecot-lda stores mail for anna+lists in the folder "lists"; the caller should check that LMTP will too
 

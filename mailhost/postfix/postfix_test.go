@@ -232,17 +232,18 @@ func TestSamplesAreAddressesThatLMTPMightNotAccept(t *testing.T) {
 
 func TestEveryRouteThatMovesToLMTPHasASample(t *testing.T) {
 	const domains = "virtual_mailbox_domains = example.com, example.net\n"
-	for _, tt := range []struct{ user, text, want string }{
-		{user: "no-account", text: domains + "virtual_transport = dovecot", want: "no-account@example.com"},
-		{user: "no-account", text: domains + "transport_maps = inline:{example.com=dovecot}", want: "no-account@example.com"},
+	for _, tt := range []struct{ user, text, want, wantGuess string }{
+		{user: "no-account", text: domains + "virtual_transport = dovecot", wantGuess: "no-account@example.com"},
+		{user: "no-account", text: domains + "transport_maps = inline:{example.com=dovecot}", wantGuess: "no-account@example.com"},
+		{user: "no-account", text: domains + "virtual_mailbox_maps = inline:{john.doe@example.net=x/}", wantGuess: "no-account@example.com"},
 		{user: "no-account", text: domains + "virtual_mailbox_maps = inline:{no-account@example.net=x/}", want: "no-account@example.net"},
-		{user: "no-account", text: "local_transport = dovecot", want: "no-account@mx.example.org"},
+		{user: "no-account", text: "local_transport = dovecot", wantGuess: "no-account@mx.example.org"},
 		{user: "anna@example.org", text: "mailbox_transport = dovecot", want: "anna@example.org"},
 	} {
 		useConfig(t, tt.text+"\n")
 		routes, err := DetectRoutes(t.Context(), []string{tt.user}, nil)
-		if err != nil || !slices.Equal(routes.SampleRecipients, []string{tt.want}) {
-			t.Errorf("%s: got %q, want %q: %v", tt.text, routes.SampleRecipients, tt.want, err)
+		if err != nil || strings.Join(routes.SampleRecipients, " ") != tt.want || strings.Join(routes.GuessedRecipients, " ") != tt.wantGuess {
+			t.Errorf("%+v: got %q and guesses %q: %v", tt, routes.SampleRecipients, routes.GuessedRecipients, err)
 		}
 	}
 }
