@@ -164,8 +164,37 @@ func (a *configAdditions) addProxy() {
 		}
 	}
 
-	// Dovecot 2.4 treats every proxied connection as secure unless TLS is
-	// required. If the site forbids cleartext logins, the template has to set
-	// "ssl = required" to keep it that way. It ignores a.RequiresTLS for 2.3.
-	a.RequiresTLS = a.site.getFor("" /* protocol */, "ssl") != "no" && a.site.getFor("", "auth_allow_cleartext") != "yes"
+	a.RequiresTLS = a.mustRequireTLS()
+}
+
+// mustRequireTLS reports whether we have to change "ssl = yes" to "required" to
+// keep cleartext logins forbidden. Dovecot 2.4 would otherwise treat every
+// proxied connection as secure.
+func (s *Setup) mustRequireTLS() bool {
+	return s.Version == "2.4" && s.site.getFor("" /* protocol */, "ssl") == "yes" && s.site.getFor("", "auth_allow_cleartext") != "yes"
+}
+
+// CheckCleartextLogins returns an error if moving Dovecot behind HAProxy would
+// lock out clients that the site allows to log in without TLS. An explicit "ssl
+// = yes" preserves such an exception. We leave that to the admin, since adding
+// it for a network could override a stricter section and expose passwords.
+func (s *Setup) CheckCleartextLogins() error {
+	if !s.mustRequireTLS() {
+		return nil
+	}
+
+	var exceptions []string
+	for _, found := range s.site {
+		allowsCleartext := found.name == "auth_allow_cleartext" && found.value == "yes"
+		trustsOtherHosts := found.name == "login_trusted_networks" && found.value != "" && !onlyLoopback.MatchString(found.value)
+		if allowsCleartext || trustsOtherHosts {
+			exceptions = append(exceptions, found.path())
+		}
+	}
+	if len(exceptions) == 0 {
+		return nil
+	}
+	return fmt.Errorf("logins without TLS that are allowed by %s would fail, because Dovecot 2.4 needs ssl = required behind HAProxy; "+
+		`set that yourself, and keep your exceptions as shown under "Logins without TLS on Dovecot 2.4" in docs/install/clients.md`,
+		strings.Join(exceptions, " and "))
 }

@@ -160,6 +160,24 @@ func TestUnknownGuessedAddressOnlyNeedsConfirmation(t *testing.T) {
 	s.Must(Join(t.Context(), s.options))
 }
 
+func TestCleartextExceptionsAreNotLockedOut(t *testing.T) {
+	const remote = "remote 192.0.2.80 {\nauth_allow_cleartext = yes\n}\n"
+	for _, tt := range []struct{ site, settings, want string }{
+		{site: "dovecot-2.4", settings: remote, want: "allowed by remote 192.0.2.80/auth_allow_cleartext"},
+		{site: "dovecot-2.4", settings: "login_trusted_networks = ::1 192.0.2.80\n", want: "allowed by login_trusted_networks"},
+		{site: "dovecot-2.4", settings: "login_trusted_networks = 127.0.0.0/8 ::1/128\n", want: "<nil>"},
+		{site: "dovecot-2.4", settings: "auth_allow_cleartext = yes\n" + remote, want: "<nil>"},
+		{site: "dovecot-2.4", settings: "ssl = required\nlogin_trusted_networks = 192.0.2.80\n", want: "<nil>"},
+		{site: "dovecot-2.3", settings: "login_trusted_networks = 192.0.2.80\n", want: "<nil>"},
+	} {
+		s := newTestServer(hosttest.New(t, tt.site))
+		s.Outputs["doveconf -aP"] = tt.settings + s.Outputs["doveconf -aP"] // the first value counts
+		if err := Join(t.Context(), s.options); !strings.Contains(fmt.Sprint(err), tt.want) {
+			t.Errorf("%+v: got %v", tt, err)
+		}
+	}
+}
+
 func TestLMTPMustFileByExtensionIfTheLDADid(t *testing.T) {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
 	s.Postconf("-M", "dovecot/unix=dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipient} -m ${extension}")

@@ -88,7 +88,8 @@ func (h *host) checkServer() error {
 		noPostfix = errors.New("the Postfix service is not running; run: systemctl start postfix")
 	}
 
-	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.clientPortsErr, h.checkDovecot(), h.checkPostfixRoutes())
+	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.clientPortsErr,
+		h.dovecot.CheckCleartextLogins(), h.checkDovecot(), h.checkPostfixRoutes())
 }
 
 // checkDovecot checks that Dovecot can be configured, by planning the changes
