@@ -165,6 +165,24 @@ func TestLMTPNeedsTheDeliverySettingsOfLDA(t *testing.T) {
 	}
 }
 
+func TestUsersWithoutAHomeAreReported(t *testing.T) {
+	const warning = "have no home directory"
+	for _, withHome := range []int{0, 1, 5} {
+		h := hosttest.New(t, hosttest.BaseSite)
+		for _, name := range strings.Fields(h.Outputs["doveadm user *"])[withHome:] {
+			h.Outputs["doveadm user -f home -- "+name] = "\n"
+		}
+
+		plan, err := planPair(t, h)
+		if wantErr := withHome < 5; strings.Contains(fmt.Sprint(err), warning) != wantErr {
+			t.Errorf("%d users have a home: got %v", withHome, err)
+		}
+		if err == nil && !strings.Contains(strings.Join(plan.Notes, "\n"), warning) {
+			t.Errorf("%d users have a home: got notes %q", withHome, plan.Notes)
+		}
+	}
+}
+
 func TestUnreplicatedACLsAreReported(t *testing.T) {
 	h := newSiteWith(t, "protocol imap {; mail_plugins = acl imap_acl; }; plugin {; acl = vfile; }")
 	plan, err := planPair(t, h)

@@ -138,19 +138,25 @@ func (a *configAdditions) checkUserOverrides(ctx context.Context, users []string
 // the same home directory. That's where we keep a mailbox's quarantined mail
 // and its UID bump marker, so the two users' state would get mixed up. Aliases
 // for one mailbox may share a home.
+//
+// It also fails if most users have no home, since doveadm couldn't open their
+// mail. A few may be service accounts, and only get a note.
 func (a *configAdditions) checkHomes(ctx context.Context, users []string) error {
-	query := func(args ...string) string {
-		// A disabled account has no home. Other errors are left for replication
-		// to report.
-		out, _ := a.Server().Doveadm(ctx, args...)
+	inboxPath := func(name string) string {
+		out, _ := a.Server().Doveadm(ctx, "mailbox", "path", "-u", name, "INBOX") // replication reports any error
 		return strings.TrimSpace(string(out))
 	}
-	inboxPath := func(name string) string { return query("mailbox", "path", "-u", name, "INBOX") }
 
+	var withoutHome []string
 	owners := map[string]string{} // home directory to username
 	for _, name := range sampleByDomain(users) {
-		home := query("user", "-f", "home", "--", name)
+		out, err := a.Server().Doveadm(ctx, "user", "-f", "home", "--", name)
+		if err != nil {
+			continue // the account is disabled, or else replication will report the error
+		}
+		home := strings.TrimSpace(string(out))
 		if home == "" {
+			withoutHome = append(withoutHome, name)
 			continue
 		}
 
@@ -161,6 +167,15 @@ func (a *configAdditions) checkHomes(ctx context.Context, users []string) error 
 				"without changing the mail path", other, name, home)
 		}
 		owners[home] = name
+	}
+
+	if len(withoutHome) > len(owners) {
+		return fmt.Errorf("users such as %s have no home directory, so replication and other doveadm commands would fail for them; "+
+			"give each user a separate home in the userdb or with mail_home, without changing the mail path", withoutHome[0])
+	}
+	if len(withoutHome) > 0 {
+		a.addNote("Some users, such as %s, have no home directory, so replication and other doveadm commands will fail for them. "+
+			"If they have mail, give them one in the userdb or with mail_home.", withoutHome[0])
 	}
 	return nil
 }
