@@ -38,7 +38,9 @@ var (
 	// fixedUser captures the argument of dovecot-lda's -d option, unless its
 	// local part contains a variable such as ${recipient}.
 	fixedUser = regexp.MustCompile(`\s-d\s*([^$\s]+)(@|\s|$)`)
-	// folderOption captures the argument of its -m option.
+	// fixedDomain captures it if only the local part does.
+	fixedDomain = regexp.MustCompile(`\s-d\s*(\S*\$\S*@[^$\s]+)(\s|$)`)
+	// folderOption captures the argument of the -m option.
 	folderOption = regexp.MustCompile(`\s-m\s*(\S+)`)
 	// unquote turns "$EXTENSION" and ${extension} into plain variables.
 	unquote = strings.NewReplacer(`"`, "", "{", "", "}", "", "(", "", ")", "")
@@ -50,6 +52,10 @@ func (s *detector) inspectLDAOptions(command string) {
 	if match := fixedUser.FindStringSubmatch(command); match != nil {
 		s.reject("dovecot-lda is run with -d %s, but mailraft delivers to each recipient's own mailbox; use an alias instead; %s",
 			match[1], aliasAdvice)
+	}
+	if match := fixedDomain.FindStringSubmatch(command); match != nil {
+		s.reject("dovecot-lda is run with -d %s, but mailraft would keep each recipient's own domain; "+
+			"add aliases for any other domains, then pass the whole recipient address to -d; %s", match[1], aliasAdvice)
 	}
 
 	match := folderOption.FindStringSubmatch(command)

@@ -17,10 +17,13 @@ func TestSettingsThatPickAnotherMailboxAreRejected(t *testing.T) {
 		lda + " -d archive":                             "-d archive",
 		"transport_maps = inline:{example.org=archive}": "-d archive@example.org",
 		lda + " -d archive@$DOMAIN":                     "-d archive,",
+		lda + ` -d "$USER"@example.org`:                 "own domain",
+		lda + " -d ${user}@example.org -m INBOX":        "own domain",
 		lda + " -m Junk":                                "-m Junk",
 		lda + ` -m "INBOX/$EXTENSION"`:                  "-m \"INBOX/",
 
 		lda + ` -m "$EXTENSION"`:                          "<nil>",
+		lda + " -d ${user}@${domain}":                     "<nil>",
 		lda + " -m INBOX":                                 "<nil>",
 		lda + "\nfallback_transport = " + members:         "<nil>",
 		lda + ` -d "$USER"`:                               "<nil>",
