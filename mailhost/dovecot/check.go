@@ -97,17 +97,13 @@ func (s *Setup) PlanReconfigure(ctx context.Context) (*Plan, error) {
 
 // checkFile returns an error if the file that f would rewrite is missing, or if
 // going from its current text (f.Old) to the planned one (f.New) would change
-// any Dovecot settings or restore the lock. Other files, such as the hook and
-// our Sieve script, only have to exist.
+// any Dovecot settings. Files that don't hold Dovecot settings, such as the
+// hook and our Sieve script, only have to exist.
 func (s *Setup) checkFile(ctx context.Context, f File) error {
 	var want, got settings
 	switch {
 	case !f.exists:
 		return fmt.Errorf("%s is missing", f.Path)
-	case ourRules.MatchString(f.New) && !ourRules.MatchString(f.Old):
-		// Don't compare the text. The rules vary between mailraft versions, and
-		// the admin may have put their own above them.
-		return fmt.Errorf("%s has lost mailraft's rules, so users can open and modify their deleted mail", f.Path)
 	case f.Path == s.Config:
 		// The main configuration file differs, probably because the admin has
 		// added lines after our include. The planned text moves the include
@@ -172,9 +168,9 @@ func redactConfigError(err error) error {
 }
 
 // DigestConfig returns a hash of Dovecot's effective settings, including
-// passwords (doveconf -P), of the metadata of every file under its
-// configuration directory, and of which global ACL files have our rules.
-// Callers can skip CheckSetup while the hash is unchanged.
+// passwords (doveconf -P), and of the metadata of every file under its
+// configuration directory. Callers can skip CheckSetup while the hash is
+// unchanged.
 func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	_, config, err := detectInstallation(ctx, s)
 	if err != nil {
@@ -187,15 +183,6 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 
 	digest := sha256.New()
 	fmt.Fprintln(digest, effective)
-
-	// A global ACL file can be outside the configuration directory.
-	for _, s := range parseSettings(effective) {
-		if s.name == "acl" {
-			text, _ := system.ReadFile(parseGlobalACL(s.value).path) // a missing file has no rules
-			fmt.Fprintln(digest, ourRules.Match(text))
-		}
-	}
-
 	err = fs.WalkDir(os.DirFS(system.Path(filepath.Dir(config))), ".", func(name string, _ fs.DirEntry, _ error) error {
 		info, err := system.Stat(filepath.Join(filepath.Dir(config), name))
 		if err != nil || strings.HasPrefix(info.Name(), files.TemporaryPrefix) {

@@ -381,16 +381,11 @@ type globalACL struct {
 	options string // includes the leading colon; may be empty
 }
 
-func parseGlobalACL(value string) globalACL {
+func (s *Setup) globalACLFor(protocol string) globalACL {
+	value := s.site.getFor(protocol, "plugin/acl")
 	_, rest, _ := strings.Cut(value, ":")
 	path, _, _ := strings.Cut(rest, ":")
-	return globalACL{enabled: value != "", path: path, options: rest[len(path):]}
-}
-
-func (s *Setup) globalACLFor(protocol string) globalACL {
-	g := parseGlobalACL(s.site.getFor(protocol, "plugin/acl"))
-	g.enabled = g.enabled && s.site.loads(protocol, "acl")
-	return g
+	return globalACL{enabled: value != "" && s.site.loads(protocol, "acl"), path: path, options: rest[len(path):]}
 }
 
 // readRules returns the contents of the global ACL file, minus our rules.

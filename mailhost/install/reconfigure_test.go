@@ -3,13 +3,16 @@ package install
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hostconfig"
+	"mailraft/mailhost/hosttest"
 	"mailraft/member/config"
 )
 
@@ -58,5 +61,26 @@ func TestFailedUserQueryLeavesTheFirewallAlone(t *testing.T) {
 		if s.expectNoChange(t, func() error { return Reconfigure(t.Context(), doveadm.Server{}, &s.screen) }) == nil {
 			t.Errorf("Reconfigure succeeded although %q failed", query)
 		}
+	}
+}
+
+// Configuration management may overwrite the file on both servers. That needs a
+// warning, but a failed CheckSetup would also block the handover at a reboot.
+func TestOverwrittenGlobalACLFileIsOnlyOutdated(t *testing.T) {
+	const path, ownRules = "/etc/dovecot/global-acl", "Archive owner lrwstipek\n"
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	s.Outputs["doveconf -aP"] = "protocol imap {\nmail_plugins = acl\n}\nplugin {\nacl = vfile:" + path + "\n}\n" + s.Outputs["doveconf -aP"]
+	s.WriteFile(path, ownRules)
+	s.Must(Join(t.Context(), s.options))
+
+	s.WriteFile(path, ownRules)
+	s.Must(dovecot.CheckSetup(t.Context(), doveadm.Server{}))
+	if names, err := ListOldFiles(t.Context()); !slices.Contains(names, "global-acl") {
+		t.Errorf("got outdated files %q, want global-acl: %v", names, err)
+	}
+
+	s.Must(Reconfigure(t.Context(), doveadm.Server{}, &s.screen))
+	if text, _ := system.ReadFile(path); !strings.Contains(string(text), "Expunged") || !strings.Contains(string(text), ownRules) {
+		t.Errorf("got this file after the repair, want our rules and the site's:\n%s", text)
 	}
 }

@@ -108,28 +108,6 @@ func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {
 	}
 }
 
-func TestOverwrittenGlobalACLFileIsReported(t *testing.T) {
-	s := startServer(t, time.Now().AddDate(0, 0, 30))
-	config := s.read("etc/dovecot.conf")
-	if strings.Contains(config, "dovecot_config_version") {
-		t.Skip("Dovecot 2.4 has our rules in its settings")
-	}
-
-	const ownRules = "Archive owner lrwstipek\n"
-	s.write("global-acl", ownRules)
-	s.write("etc/dovecot.conf", "mail_plugins = acl\nplugin {\nacl = vfile:"+s.dir+"/global-acl:cache_secs=5\n}\n"+config)
-	s.setUp()
-	c := &settingsCheck{Watchdog: s.Watchdog}
-	try := func() []api.Finding { return c.run(t.Context(), runInfo{}) }
-
-	s.write("global-acl", "Sent owner lrwstipek\n"+s.read("global-acl"))
-	expect(t, "the admin has added a rule", try(), "", "")
-	s.write("global-acl", ownRules)
-	expect(t, "the file was overwritten", try(), api.FindingDovecotSettings, "global-acl has lost")
-	s.setUp()
-	expect(t, "after the fix", try(), "", "")
-}
-
 func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	p := newUserProbe(s.Watchdog)
