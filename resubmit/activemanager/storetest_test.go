@@ -229,13 +229,14 @@ func TestNoFailoverUnlessTestMessageIsRejected(t *testing.T) {
 }
 
 // An overloaded server takes too long for the test message, but keeps storing
-// mail. It's only replaced once it stops doing so.
+// mail. It's replaced soon after it stops doing so, however far the tests have
+// backed off by then.
 func TestSlowServerIsNotFailedOver(t *testing.T) {
 	for _, interval := range []time.Duration{3 * time.Second, 25 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")
 			s.setResult(testHangs, "a")
-			for range 3 * time.Minute / interval {
+			for range 10 * time.Minute / interval {
 				s.change(func() {
 					hanging := mail.StorageSign{At: s.now() + 1, Mailbox: "anna", Text: "no reply to a delivery attempt"}
 					s.signs[1] = []mail.StorageSign{{At: s.now(), Stored: true}, hanging}
@@ -244,7 +245,7 @@ func TestSlowServerIsNotFailedOver(t *testing.T) {
 				s.expect("a, dead:")
 			}
 
-			sleep(5 * time.Minute)
+			sleep(2 * time.Minute)
 			s.expect("b, dead: a")
 		})
 	}

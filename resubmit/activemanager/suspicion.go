@@ -37,6 +37,10 @@ const (
 	minTestBackoff   = 15 * time.Second
 	maxTestBackoff   = 15 * time.Minute
 	testBackoffReset = time.Hour // the backoff resets after this long without a test
+
+	// maxSlowSilence is how long a slow copy may go without storing mail before
+	// it's tested again, regardless of the backoff.
+	maxSlowSilence = 2 * testTimeout
 )
 
 // Suspicion describes an active copy that has rejected mail and hasn't stored
@@ -56,6 +60,7 @@ type storageCheck struct {
 	storedAt         mail.Time // when the copy last stored a message or was activated
 	testing          bool      // members should be sending test messages
 	storedBeforeTest mail.Time // storedAt when testing last started
+	wasSlow          bool      // the last test ended because the copy was merely slow
 	// Rejections for one mailbox and for several back off separately, so that
 	// one broken mailbox can't delay the test when the whole server fails.
 	oneMailbox, manyMailboxes testBackoff
@@ -134,11 +139,17 @@ func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	if check.SeveralMailboxes {
 		backoff = &check.manyMailboxes
 	}
+
+	// A slow copy drives the backoff to its maximum, which mustn't delay the
+	// failover if it then hangs. Resetting the backoff instead would test it
+	// constantly, so that a shorter gap in its mail would cause a failover.
+	hasStopped := check.wasSlow && s.Now.Sub(check.storedAt) >= maxSlowSilence
 	switch {
 	case isSlow:
-		check.testing = false
-	case hasRejections && !check.testing && backoff.tryStart():
-		check.testing, check.storedBeforeTest = true, check.storedAt
+		check.testing, check.wasSlow = false, true
+	case hasRejections && !check.testing && (hasStopped || backoff.tryStart()):
+		check.testing, check.wasSlow = true, false
+		check.storedBeforeTest = check.storedAt
 	}
 }
 
