@@ -5,7 +5,6 @@ import (
 	"sync"
 
 	"mailraft/cluster/leader"
-	"mailraft/internal/mail"
 	"mailraft/resubmit"
 )
 
@@ -20,7 +19,7 @@ func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t.Detector = e.hostDetector
 
 	var tasks sync.WaitGroup
-	driver := resubmit.NewDriver(t, e.boundaryPressure, e.log.Named("driver"))
+	driver := resubmit.NewDriver(t, e.memberPressures, e.log.Named("driver"))
 	tasks.Go(func() { driver.Run(ctx) })
 	e.activeManager.Run(ctx, t)
 	tasks.Wait()
@@ -30,13 +29,15 @@ func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 func (e *Engine) Pressure() resubmit.Pressure { return e.pressure.Last() }
 
 // resubmitPressure returns this member's back pressure as it applies to
-// resubmission. It's always zero on a witness, which doesn't deliver mail and
-// has no new content to store when mail is resubmitted.
+// resubmission. A witness's level is always Normal, since it doesn't deliver
+// mail and has no new content to store when mail is resubmitted. It does store
+// the log and state, so its readings still show whether it's about to run out.
 func (e *Engine) resubmitPressure() resubmit.Pressure {
+	p := e.Pressure()
 	if e.isWitness(e.id.ID) {
-		return resubmit.Pressure{}
+		p.Level = resubmit.Normal
 	}
-	return e.Pressure()
+	return p
 }
 
 // countActiveMessages returns the number of messages in the cluster that are
@@ -47,19 +48,16 @@ func (e *Engine) countActiveMessages(limit int64) int64 {
 	return v.CountActive(limit)
 }
 
-// boundaryPressure returns the highest back pressure level in the cluster and
-// the reason for it, including the member's name. Other members' levels are
-// taken from their latest reports to the active manager.
-func (e *Engine) boundaryPressure() (resubmit.Level, string) {
-	// The callback supplies the member's name for the reason.
-	level, reason := e.activeManager.Pressure(func(id mail.MemberID) string {
-		if mb := e.fsm.Settings().Member(id); mb != nil {
-			return mb.Name
+// memberPressures returns the members' latest reports of their back pressure to
+// the active manager. Ours is also added directly, since a new leader may not
+// have reported to itself yet.
+func (e *Engine) memberPressures() []resubmit.MemberPressure {
+	members := append(e.activeManager.Pressures(), resubmit.MemberPressure{ID: e.id.ID, Pressure: e.resubmitPressure()})
+	for i, p := range members {
+		members[i].Name = p.ID.String()
+		if m := e.fsm.Settings().Member(p.ID); m != nil {
+			members[i].Name = m.Name
 		}
-		return id.String()
-	})
-	if p := e.resubmitPressure(); p.Level > level {
-		return p.Level, e.id.Name + ": " + p.Reason()
 	}
-	return level, reason
+	return members
 }

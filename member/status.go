@@ -15,6 +15,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/member/report"
 	"mailraft/member/statehash"
+	"mailraft/resubmit"
 )
 
 // Any member can serve "mailraft status". It collects a report from each member
@@ -148,7 +149,7 @@ func (m *Member) localReport() api.MemberReport {
 	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), m.milters, m.smtpPorts, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.activeManager)
-		_, r.LeaderView.RequestDelayReason = m.boundaryPressure()
+		_, r.LeaderView.RequestDelayReason = resubmit.Highest(m.memberPressures())
 	}
 	return r
 }

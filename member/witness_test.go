@@ -72,8 +72,11 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 		t.Errorf("the witness probes %v", targets)
 	}
 	h.until("the disk of the witness is short", func() bool { return w.Pressure().Level == resubmit.Medium })
-	if level, why := w.boundaryPressure(); level != resubmit.Normal {
+	if level, why := resubmit.Highest(w.memberPressures()); level != resubmit.Normal {
 		t.Errorf("resubmission is paused: %s", why)
+	}
+	if len(w.resubmitPressure().Resources) == 0 {
+		t.Error("the witness doesn't report its readings, so resubmission could fill its disk")
 	}
 	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: w.cfg.Name, TTL: 60_000})
 	if token, _ := pki.ParseToken(text); !token.Witness {

@@ -57,6 +57,11 @@ type Request struct {
 	Sent                int  // recipients resubmitted so far
 	Pending             int  // subset of Sent that hasn't been delivered or failed yet
 	Deferred            int  // subset of Pending that the mailbox server has deferred
+
+	// Expendable is a member whose back pressure must not stop this automatic
+	// request, or 0. It runs on the server that the users have left, possibly
+	// because its disk is full, and the cluster has a quorum without it.
+	Expendable mail.MemberID
 }
 
 // settled returns the number of recipients that have been delivered or have failed.
@@ -89,17 +94,17 @@ type Requests interface {
 // Automatic requests go first and helpdesk requests last, with the oldest first
 // in each class.
 type Driver struct {
-	requests Requests
-	pressure func() (Level, string)
-	log      hclog.Logger
+	requests  Requests
+	pressures func() []MemberPressure
+	log       hclog.Logger
 
 	started      time.Time
 	totalLimiter rateLimiter // shared by all requests
 	window       window
 	pacers       map[uint64]*pacer // by request ID; only cleared when no request is open
-	// wasSuspended holds the IDs of the requests that have been suspended at
-	// some point during the current period of back pressure.
-	wasSuspended map[uint64]bool
+	// suspendedAt holds, by request ID, the highest severity at which a request
+	// has been suspended during the current period of back pressure.
+	suspendedAt map[uint64]severity
 }
 
 // pacer holds the Driver's pacing state for one request.
@@ -110,17 +115,17 @@ type pacer struct {
 	notBefore      time.Time   // earliest next batch; set if the state machine rejects one, or there's no more work
 }
 
-// NewDriver returns a Driver for r. The pressure function must return the
-// highest back pressure level of any member, and the reason for it.
-func NewDriver(r Requests, pressure func() (Level, string), log hclog.Logger) *Driver {
+// NewDriver returns a Driver for r. The pressures function must return the back
+// pressure of every member that has reported it recently.
+func NewDriver(r Requests, pressures func() []MemberPressure, log hclog.Logger) *Driver {
 	return &Driver{
-		requests:     r,
-		pressure:     pressure,
-		log:          log,
-		started:      time.Now(),
-		window:       window{size: minWindow},
-		pacers:       map[uint64]*pacer{},
-		wasSuspended: map[uint64]bool{},
+		requests:    r,
+		pressures:   pressures,
+		log:         log,
+		started:     time.Now(),
+		window:      window{size: minWindow},
+		pacers:      map[uint64]*pacer{},
+		suspendedAt: map[uint64]severity{},
 	}
 }
 
@@ -150,6 +155,7 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	list, rate, changed := d.requests.ListOpen()
 	if len(list) == 0 {
 		clear(d.pacers)
+		clear(d.suspendedAt)
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -158,11 +164,11 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 		return idleInterval, nil
 	}
 
-	level, reason := d.pressure()
-	if err := d.applyBackPressure(ctx, list, level, reason); err != nil {
+	members := d.pressures()
+	if err := d.applyBackPressure(ctx, list, members); err != nil {
 		return idleInterval, err
 	}
-	if level == Normal {
+	if level, _ := Highest(members); level == Normal {
 		ignoreDeferred(list)
 	}
 
@@ -175,29 +181,47 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	return 0, d.advance(ctx, next, now)
 }
 
-// applyBackPressure suspends manual requests while level is Medium or higher,
-// and marks them as Suspended in list. It resumes them once the level drops,
-// but a new leader first gives every member time to report its level.
-//
-// Automatic requests are exempt, since the member under pressure may be the one
-// that users have just left because its disk is full. A request is only
-// suspended once, so that an administrator can overrule us by resuming it.
-func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Level, reason string) error {
-	suspend := level >= Medium
-	if !suspend {
-		clear(d.wasSuspended)
-	}
-	if !suspend && time.Since(d.started) < pressureGracePeriod {
-		return nil
-	}
+// severity is how urgently back pressure calls for suspending a request.
+type severity int
 
-	for i, q := range list {
-		if suspend && q.Suspended {
-			d.wasSuspended[q.ID] = true
+const (
+	harmless  severity = iota
+	strained           // a member is at Medium or higher; only applies to manual requests
+	exhausted          // a member is about to run out of disk space or memory
+)
+
+// assessPressure returns the severity of the members' back pressure for q, and
+// the reason for it. Users are missing an automatic request's mail, so it only
+// stops to keep a member running.
+func assessPressure(q Request, members []MemberPressure) (severity, string) {
+	for _, m := range members {
+		if reason := m.describeExhaustion(); reason != "" && m.ID != q.Expendable {
+			return exhausted, m.Name + ": " + reason
 		}
-		mustSuspend := suspend && !q.IsAutomatic && !d.wasSuspended[q.ID]
-		mustResume := !suspend && q.SuspendedByPressure
-		if !mustSuspend && !mustResume {
+	}
+	if level, reason := Highest(members); level >= Medium && !q.IsAutomatic {
+		return strained, reason
+	}
+	return harmless, ""
+}
+
+// applyBackPressure suspends requests as assessPressure dictates, and marks
+// them as Suspended in list. It resumes them once the pressure clears, but a
+// new leader first gives every member time to report its level.
+//
+// A request is only suspended once at each severity, so that an administrator
+// can overrule us by resuming it.
+func (d *Driver) applyBackPressure(ctx context.Context, list []Request, members []MemberPressure) error {
+	mayResume := time.Since(d.started) >= pressureGracePeriod
+	for i, q := range list {
+		current, reason := assessPressure(q, members)
+		if q.Suspended || current < d.suspendedAt[q.ID] {
+			d.suspendedAt[q.ID] = current
+		}
+
+		suspend := current > d.suspendedAt[q.ID]
+		resume := current == harmless && q.SuspendedByPressure && mayResume
+		if !suspend && !resume {
 			continue
 		}
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -24,7 +25,7 @@ type testRequests struct {
 	commitTime time.Duration // per batch
 	advanceErr error
 	running    int // concurrent calls to Advance
-	level      Level
+	members    []MemberPressure
 	suspends   []string // calls to Suspend
 	batches    int
 	deliver    bool          // deliver new messages immediately
@@ -67,11 +68,29 @@ func (r *testRequests) add(id uint64, left int, change ...func(*testRequest)) *t
 func (r *testRequests) drive(t *testing.T) (endTerm func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	d := NewDriver(r, func() (Level, string) { r.mu.Lock(); defer r.mu.Unlock(); return r.level, "disk" }, hclog.NewNullLogger())
+	d := NewDriver(r, r.pressures, hclog.NewNullLogger())
 	wg.Go(func() { d.Run(ctx) })
 	endTerm = func() { cancel(); wg.Wait() }
 	t.Cleanup(endTerm)
 	return endTerm
+}
+
+func (r *testRequests) pressures() []MemberPressure {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.members
+}
+
+// Readings for a member whose space-min is 1000.
+var (
+	diskMedium = Resource{Name: Disk, Value: 1500, Medium: 2000, High: 1000, Level: Medium}
+	diskHigh   = Resource{Name: Disk, Value: 500, Medium: 2000, High: 1000, Level: High}
+	diskFull   = Resource{Name: Disk, Value: 499, Medium: 2000, High: 1000, Level: High}
+)
+
+// setPressure sets the readings of member 1, which is the only one to report.
+func (r *testRequests) setPressure(readings ...Resource) {
+	r.set(func() { r.members = []MemberPressure{{ID: 1, Name: "m1", Pressure: PressureOf(readings...)}} })
 }
 
 func (r *testRequests) ListOpen() (list []Request, rate int, changed <-chan struct{}) {
@@ -134,7 +153,11 @@ func (r *testRequests) Suspend(_ context.Context, id uint64, on bool, reason str
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	q := r.requests[id]
-	r.suspends = append(r.suspends, fmt.Sprintf("%s %d %t %s", time.Since(r.start).Truncate(time.Second), id, on, reason))
+	call := fmt.Sprintf("%s %d %t", time.Since(r.start).Truncate(time.Second), id, on)
+	if parts := strings.Split(reason, ": "); len(parts) > 1 {
+		call += " " + parts[1] // the resource
+	}
+	r.suspends = append(r.suspends, call)
 	q.Suspended, q.SuspendedByPressure = on, on
 	return nil
 }
@@ -236,7 +259,7 @@ func TestAutomaticRequestGetsPastDeferringMailbox(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			const backlog = 2 * maxWindow
 			r := newTestRequests()
-			r.level = level
+			r.setPressure(Resource{Name: Queue, Level: level})
 			r.add(1, 100, func(q *testRequest) {
 				q.IsAutomatic = true
 				q.sentBefore, q.Pending, q.Deferred = backlog, backlog, backlog
@@ -342,38 +365,74 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 		before := r.messages(1)
 		checkNear(t, "before", before, 2000, 100)
 
-		r.set(func() { r.level = Medium })
+		r.setPressure(diskMedium)
 		sleep(time.Minute)
 		checkNear(t, "under pressure", r.messages(1), before, 10)
 
-		r.set(func() { r.level = High })
+		r.setPressure(diskHigh)
 		sleep(time.Minute)
-		r.set(func() { r.level = Normal })
+		r.setPressure()
 		sleep(10 * time.Second)
 		checkNear(t, "afterwards", r.messages(1), before+1000, 100)
-		r.checkSuspends(t, "20s 1 true disk", "2m20s 1 false disk")
+		r.checkSuspends(t, "20s 1 true disk", "2m20s 1 false")
 	})
 }
 
-// The old active server's disk may stay full long after the failover.
-func TestBackPressureDoesNotStopAutomaticRequests(t *testing.T) {
+func TestAutomaticRequestOnlyStopsToKeepAMemberRunning(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		reading    Resource
+		expendable mail.MemberID
+		want       int
+	}{
+		{name: "disk below space-min", reading: diskHigh, want: 1000},
+		{name: "long queue", reading: Resource{Name: Queue, Level: High}, want: 1000},
+		{name: "medium memory use", reading: Resource{Name: Memory, Level: Medium}, want: 1000},
+		{name: "full disk on the previous server", reading: diskFull, expendable: 1, want: 1000},
+		{name: "full disk on another server", reading: diskFull, expendable: 2},
+		{name: "high memory use", reading: Resource{Name: Memory, Level: High}},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newTestRequests()
+			r.setPressure(c.reading)
+			r.add(1, 1000, func(q *testRequest) { q.IsAutomatic, q.Expendable = true, c.expendable })
+			r.drive(t)
+			sleep(time.Minute)
+			if n := r.messages(1); n != c.want {
+				t.Errorf("%s: created %d messages, want %d", c.name, n, c.want)
+			}
+
+			r.setPressure(diskHigh)
+			sleep(time.Minute)
+			if n := r.messages(1); n != 1000 {
+				t.Errorf("%s: created %d messages once the pressure had eased, want 1000", c.name, n)
+			}
+		})
+	}
+}
+
+func TestResumedRequestIsSuspendedBeforeTheDiskFills(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
-		r.level = High
-		r.add(1, 1000, func(q *testRequest) { q.IsAutomatic, q.RetriesQueued, q.skip, q.queued = true, true, 500, 500 })
+		r.rate = 100
+		r.setPressure(diskMedium)
+		q := r.add(1, 100_000)
 		r.drive(t)
-		sleep(time.Minute)
-		if n := r.messages(1); n != 500 {
-			t.Errorf("created %d messages, want 500", n)
-		}
-		r.checkSuspends(t)
+		sleep(10 * time.Second)
+		r.set(func() { q.Suspended, q.SuspendedByPressure = false, false })
+		sleep(10 * time.Second)
+
+		r.setPressure(diskFull)
+		sleep(time.Second)
+		r.checkSuspends(t, "0s 1 true disk", "20s 1 true disk")
 	})
 }
 
 func TestAdministratorOverrulesBackPressure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
-		r.rate, r.level = 100, Medium
+		r.rate = 100
+		r.setPressure(diskMedium)
 		q := r.add(1, 100_000)
 		r.drive(t)
 		sleep(10 * time.Second)
@@ -381,9 +440,9 @@ func TestAdministratorOverrulesBackPressure(t *testing.T) {
 		sleep(10 * time.Second)
 		checkNear(t, "after resuming", r.messages(1), 1000, 100)
 
-		r.set(func() { r.level = Normal })
+		r.setPressure()
 		sleep(10 * time.Second)
-		r.set(func() { r.level = Medium })
+		r.setPressure(diskMedium)
 		sleep(time.Second)
 		r.checkSuspends(t, "0s 1 true disk", "30s 1 true disk")
 	})
@@ -408,7 +467,7 @@ func TestNewLeaderContinuesTheRequests(t *testing.T) {
 		checkNear(t, "second leader", r.messages(1)-first, 900, 100)
 		r.checkSuspends(t)
 		sleep(5 * time.Second)
-		r.checkSuspends(t, "29s 2 false disk")
+		r.checkSuspends(t, "29s 2 false")
 	})
 }
 

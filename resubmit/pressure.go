@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"mailraft/internal/mail"
 )
 
 // Back pressure slows a member down before it runs out of disk space or memory,
@@ -154,4 +156,40 @@ func (p Pressure) Reason() string {
 		return fmt.Sprintf("memory: %d bytes in use, %s threshold is %d", r.Value, r.Level, limit)
 	}
 	return fmt.Sprintf("%s: %d, %s threshold is %d", r.Name, r.Value, r.Level, limit)
+}
+
+// MemberPressure is the Pressure that a member has recently reported.
+type MemberPressure struct {
+	ID   mail.MemberID
+	Name string
+	Pressure
+}
+
+// Highest returns the highest level among members, and the reason for it,
+// including the member's name. Ties go to the first member.
+func Highest(members []MemberPressure) (level Level, reason string) {
+	for _, m := range members {
+		if m.Level > level {
+			level, reason = m.Level, m.Name+": "+m.Reason()
+		}
+	}
+	return level, reason
+}
+
+// describeExhaustion explains which resource is so close to running out that
+// the member may have to exit. It returns "" if none is.
+//
+// High isn't enough for the disk, because a member refuses new mail at that
+// level in order to keep the remaining space for more important work.
+func (p Pressure) describeExhaustion() string {
+	for _, r := range p.Resources {
+		switch {
+		case r.Level != High:
+		case r.Name == Memory:
+			return PressureOf(r).Reason()
+		case r.Name == Disk && r.Value < r.High/2:
+			return fmt.Sprintf("disk: %d bytes free, less than half of space-min", r.Value)
+		}
+	}
+	return ""
 }

@@ -226,16 +226,15 @@ func (t voteTally) obstacle() string {
 
 const pressureLifetime = 30 * time.Second
 
-// Pressure returns the highest back pressure level that any member has reported
-// recently, and the reason for it. The reason is prefixed with the result of
-// calling name for that member.
-func (m *Manager) Pressure(name func(mail.MemberID) string) (level resubmit.Level, reason string) {
+// Pressures returns the back pressure that the members have reported recently,
+// ordered by ID. It leaves the names empty.
+func (m *Manager) Pressures() (members []resubmit.MemberPressure) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, id := range slices.Sorted(maps.Keys(m.pressures)) { // sorted so that ties always go to the same member
-		if p := m.pressures[id]; p.Level > level && time.Since(p.received) <= pressureLifetime {
-			level, reason = p.Level, name(id)+": "+p.Reason()
+	for _, id := range slices.Sorted(maps.Keys(m.pressures)) {
+		if p := m.pressures[id]; time.Since(p.received) <= pressureLifetime {
+			members = append(members, resubmit.MemberPressure{ID: id, Pressure: p.Pressure})
 		}
 	}
-	return level, reason
+	return members
 }

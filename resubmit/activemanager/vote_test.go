@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/internal/mail"
 	"mailraft/resubmit"
 )
 
@@ -39,7 +38,11 @@ func TestHighestReportedPressure(t *testing.T) {
 		queue := resubmit.Meter{Name: "queue", Medium: 10, High: 20}
 		check := func(name string, wantLevel resubmit.Level, wantReason string) {
 			t.Helper()
-			level, reason := b.manager.Pressure(func(id mail.MemberID) string { return fmt.Sprintf("m%d", id) })
+			members := b.manager.Pressures()
+			for i, m := range members {
+				members[i].Name = fmt.Sprintf("m%d", m.ID)
+			}
+			level, reason := resubmit.Highest(members)
 			if level != wantLevel || reason != wantReason {
 				t.Errorf("%s: got %s (%q), want %s (%q)", name, level, reason, wantLevel, wantReason)
 			}
