@@ -168,7 +168,7 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	if err := d.applyBackPressure(ctx, list, members); err != nil {
 		return idleInterval, err
 	}
-	if level, _ := Highest(members); level == Normal {
+	if !slices.ContainsFunc(members, MemberPressure.hasLongQueue) {
 		ignoreDeferred(list)
 	}
 

@@ -253,13 +253,13 @@ func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 }
 
 // A failover's request starts with the backlog of a broken mailbox, and must
-// get past it. Under back pressure, it must not fill the queue instead.
+// get past it. If the queue is already long, it must not fill it instead.
 func TestAutomaticRequestGetsPastDeferringMailbox(t *testing.T) {
 	for level, want := range map[Level]int{Normal: 100, Medium: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			const backlog = 2 * maxWindow
 			r := newTestRequests()
-			r.setPressure(Resource{Name: Queue, Level: level})
+			r.setPressure(diskHigh, Resource{Name: Queue, Level: level})
 			r.add(1, 100, func(q *testRequest) {
 				q.IsAutomatic = true
 				q.sentBefore, q.Pending, q.Deferred = backlog, backlog, backlog
@@ -267,7 +267,7 @@ func TestAutomaticRequestGetsPastDeferringMailbox(t *testing.T) {
 			r.drive(t)
 			sleep(2 * maxStall)
 			if n := r.messages(1); n != want {
-				t.Errorf("%s pressure: created %d messages, want %d", level, n, want)
+				t.Errorf("%s queue pressure: created %d messages, want %d", level, n, want)
 			}
 		})
 	}

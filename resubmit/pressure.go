@@ -176,6 +176,11 @@ func Highest(members []MemberPressure) (level Level, reason string) {
 	return level, reason
 }
 
+// hasLongQueue reports whether the queue has reached Medium.
+func (p Pressure) hasLongQueue() bool {
+	return slices.ContainsFunc(p.Resources, func(r Resource) bool { return r.Name == Queue && r.Level >= Medium })
+}
+
 // describeExhaustion explains which resource is so close to running out that
 // the member may have to exit. It returns "" if none is.
 //
