@@ -154,7 +154,7 @@ func (r *Recovery) Warnings() (text []string) {
 	}
 	if r.Corruption != "" {
 		text = append(text, fmt.Sprintf("the log or state on %s is CORRUPT (%s), and a recovery will not repair it; "+
-			"if another member survived, recover on that one even if its log is older, then salvage the mail from %s",
+			"prefer another survivor whose log ends at about the same time, and keep the data directory of %s for its mail",
 			r.Member, r.Corruption, r.Member))
 	}
 	return text
