@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"mailraft/fsm/command"
@@ -64,7 +65,7 @@ func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (direct
 // DomainWarnings returns a warning for each domain whose mail c would cut off.
 // This happens if c removes the domain, or switches it to relaying everything,
 // while the directory still lists addresses in it. It also happens if c removes
-// a relay domain while mail is queued for its next hop.
+// a relay domain and leaves its queued mail without a next hop.
 func DomainWarnings(t tables.Tables, c command.Directory) (warnings []string) {
 	after := DomainsAfter(t, c)
 	counts := map[string]*addressCount{} // by domain key, for domains that lose their address list
@@ -78,9 +79,9 @@ func DomainWarnings(t tables.Tables, c command.Directory) (warnings []string) {
 		old, exists := t.Domain(key)
 		updated, remains := after(key)
 		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
-		if isRemovedRelay && mayStrandMail(t, old) {
+		if isRemovedRelay && wouldStrandMail(t, old, c.Domains, after) {
 			warnings = append(warnings, fmt.Sprintf(
-				"domain %s: mail queued for its next hop %s may be stuck until the domain is added back",
+				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
 				name, old.NextHop))
 		}
 		losesList := old.CanListAddresses() && !updated.CanListAddresses()
@@ -164,11 +165,10 @@ func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.
 	}
 }
 
-// mayStrandMail reports whether removing relay domain d may leave queued mail
-// without a route. Mail needs its own domain's entry even if other domains have
-// the same next hop. We can't afford to read the queued messages, so mail for
-// those other domains counts too.
-func mayStrandMail(t tables.Tables, d directory.Domain) bool {
+// wouldStrandMail reports whether removing relay domain d would leave queued
+// mail without a next hop. written lists the domains that the change adds or
+// updates, and after looks up a domain as it will be after the change.
+func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Domain, after func(string) (directory.Domain, bool)) bool {
 	// With MX routing ("mx:"), each recipient domain has its own next hop, such
 	// as "mx:example.org", so other domains that use "mx:" don't share d's. The
 	// default route ("*") covers all unlisted domains, so we assume that any
@@ -178,6 +178,15 @@ func mayStrandMail(t tables.Tables, d directory.Domain) bool {
 			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
 		})
+	}
+
+	// Any other next hop can be shared. We can't afford to read its queue to see
+	// whose mail it holds, and a busy smarthost's is rarely empty, so we don't
+	// warn if a remaining domain uses it.
+	for _, other := range append(slices.Collect(t.Domains()), written...) {
+		if x, ok := after(other.Key()); ok && x.NextHop == d.NextHop {
+			return false
+		}
 	}
 
 	relayQueue := mail.QueueRelay.Key(d.NextHop)
