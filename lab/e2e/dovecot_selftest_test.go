@@ -134,6 +134,12 @@ func TestDovecotSetupRefusesAPairWhoseHomeIsItsMaildir(t *testing.T) {
 
 func TestDovecotSetupRefusesAPairWhoseInboxHidesItsMailboxRoot(t *testing.T) {
 	t.Parallel()
+	const (
+		maildir = "DIR/mail/box/%{user}/Maildir"
+		inbox24 = "mail_path = " + maildir + "\nmail_inbox_path = "
+		inbox23 = "maildir:" + maildir + ":INBOX="
+	)
+
 	for name, c := range map[string]struct {
 		for23, for24 string
 		isRefused    bool
@@ -143,10 +149,17 @@ func TestDovecotSetupRefusesAPairWhoseInboxHidesItsMailboxRoot(t *testing.T) {
 		"inbox at root":  {for23: "maildir:~/Maildir:INBOX=~/Maildir/", for24: "mail_inbox_path = ."},
 		"inbox in root":  {for23: "maildir:~/Maildir:INBOX=~/Maildir/.INBOX", for24: "mail_inbox_path ="},
 		"mdbox":          {for23: "mdbox:~/mdbox", for24: "mail_driver = mdbox"},
+
+		"same template":     {for23: inbox23 + maildir, for24: inbox24 + maildir},
+		"template in root":  {for23: inbox23 + maildir + "/.INBOX", for24: inbox24 + maildir + "/.INBOX"},
+		"template for home": {for23: "maildir:~/Maildir:INBOX=DIR/mail/%n/Maildir", for24: "mail_inbox_path = DIR/mail/%{user}/Maildir"},
+		"spool beside root": {for23: inbox23 + "DIR/mail/%u", for24: inbox24 + "DIR/mail/%{user}", isRefused: true},
+		"setting reference": {for23: inbox23 + maildir, for24: inbox24 + "$SET:mail_path"},
+		"userdb variable":   {for23: inbox23 + "DIR/mail/box/%{userdb:dir}/Maildir", for24: inbox24 + "DIR/mail/box/%{userdb:dir}/Maildir"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			out, err := startForSelfTest(t, "", byVersion("mail_location = "+c.for23, c.for24)+"\n", "").setUp()
+			out, err := startForSelfTest(t, "", byVersion("mail_location = "+c.for23, c.for24)+"\n", "userdb_dir=ann").setUp()
 			if (err != nil) != c.isRefused || strings.Contains(out, "separate INBOX path") != c.isRefused {
 				t.Errorf("got %v, want refusal = %t:\n%s", err, c.isRefused, out)
 			}

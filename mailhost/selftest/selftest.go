@@ -169,9 +169,9 @@ func (r *testRun) checkLayout(ctx context.Context) error {
 	return nil
 }
 
-// checkMailboxRoot returns an error unless INBOX's path leads to the directory
-// that holds the other folders. Reseeds and user removals archive that
-// directory, and would otherwise leave most of the mail in place.
+// checkMailboxRoot returns an error if INBOX's path doesn't lead to the
+// directory that holds the other folders. Reseeds and user removals archive
+// that directory, and would leave most of the mail in place.
 func (r *testRun) checkMailboxRoot(ctx context.Context) error {
 	var dirs []string
 	for _, folder := range []string{"INBOX", r.Expunged} {
@@ -179,14 +179,43 @@ func (r *testRun) checkMailboxRoot(ctx context.Context) error {
 		if err != nil {
 			return r.explain("could not locate its folders", err.Error())
 		}
-		dirs = append(dirs, strings.TrimSpace(out))
+
+		dir, isKnown := r.expandPath(ctx, strings.TrimSpace(out))
+		if !isKnown {
+			return nil // don't reject a site that may well be ordinary
+		}
+		dirs = append(dirs, dir)
 	}
 
 	if !doveadm.IsInside(dirs[1], userfiles.MailboxRoot(dirs[0])) {
 		return errors.New("self-test found a separate INBOX path (mail_inbox_path) or LAYOUT=index (mailbox_list_layout = index), " +
-			`which a pair doesn't support; copy each mailbox to a location without that setting using "doveadm backup", then switch to it`)
+			`which a pair doesn't support; if the inbox is already at the top of the Maildir, set "mail_inbox_path = ." (Dovecot 2.4); ` +
+			`otherwise copy each mailbox to a location without that setting using "doveadm backup", then switch to it`)
 	}
 	return nil
+}
+
+// unresolvedVariable matches a reference such as $SET:mail_path, or the
+// placeholder that Confine substitutes for a userdb variable.
+var unresolvedVariable = regexp.MustCompile(`\$(SET|ENV):|/field\b`)
+
+// expandPath expands the variables in one of the test user's paths, such as
+// %{user}, for the model user. Paths can't be compared without that, because
+// Confine gets mail_path already expanded, but mail_inbox_path as a template.
+// Asking Dovecot for the model's own paths instead could create directories
+// outside the sandbox.
+func (r *testRun) expandPath(ctx context.Context, path string) (expanded string, isKnown bool) {
+	if unresolvedVariable.MatchString(path) {
+		return "", false
+	}
+	if !strings.Contains(path, "%") {
+		return path, true
+	}
+
+	// For an unknown variable, doveadm prints no path but still exits with 0.
+	out, err := r.Server().Doveadm(ctx, "user", "-e", path, "--", r.fakeUser.model)
+	expanded = strings.TrimSpace(string(out))
+	return expanded, err == nil && filepath.IsAbs(expanded)
 }
 
 // runDoveadm runs a doveadm command that can see the test user. It fails only
