@@ -2,53 +2,59 @@ package scheduler
 
 import (
 	"context"
+	"reflect"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"mailraft/mailhost/doveadm"
-	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hosttest"
 )
 
-func TestServiceRestartsOnlyIfAReloadChangesTheLayout(t *testing.T) {
+func TestReloadOnlyChangesWhetherIndexesAreReliedOn(t *testing.T) {
+	const listIndex, noListIndex = "mailbox_list_index = yes\n", "mailbox_list_index = no\n"
+
 	for name, c := range map[string]struct {
-		listIndex             string
-		isLoaded, wantRestart bool
+		settings                       string
+		isLoaded, wantPolls, wantTrust bool
 	}{
-		"the list index is turned off": {listIndex: "no", isLoaded: true, wantRestart: true},
-		"the edit isn't loaded":        {listIndex: "no"},
-		"a new certificate":            {listIndex: "yes", isLoaded: true},
+		"the list index is turned off": {settings: noListIndex, isLoaded: true, wantPolls: true},
+		"the edit isn't loaded":        {settings: noListIndex},
+		"dirty syncs are allowed":      {settings: listIndex + "maildir_very_dirty_syncs = yes\n", isLoaded: true, wantTrust: true},
+		"a new certificate":            {settings: listIndex, isLoaded: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := hosttest.New(t, hosttest.BaseSite)
-			layout, err := dovecot.ReadLayout(t.Context(), doveadm.Server{})
-			h.Must(err)
-			const setting = "mailbox_list_index = "
-			h.Outputs["doveconf -aP"] = strings.ReplaceAll(h.Outputs["doveconf -aP"], setting+"yes", setting+c.listIndex)
+			h.Outputs["doveconf -aP"] = strings.ReplaceAll(h.Outputs["doveconf -aP"], listIndex, c.settings)
 
-			synctest.Test(t, func(t *testing.T) {
-				s := &switchingSite{history: newModelHistory(1, time.Now)}
-				s.roles.Store(&Roles{Activation: 1})
-				p := s.service
-				p.Boundary, p.Layout = s, layout
+			testWatchedPair(t, 3, func(p seededPair) {
+				time.Sleep(time.Hour) // until no delivery can be in progress
+				p.runRounds()
 
 				var report doveadm.PluginReport
 				if c.isLoaded {
 					report.LoadedAt = time.Now()
 				}
-				p.plugins = []pluginState{{check: func(context.Context) (doveadm.PluginReport, error) { return report, nil }}}
+				p.service.plugins = []pluginState{{check: func(context.Context) (doveadm.PluginReport, error) { return report, nil }}}
 
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				defer cancel()
-				p.runUntilRolesChange(ctx, *s.roles.Load(), testRound)
-				if hasStopped := ctx.Err() == nil; hasStopped != c.wantRestart || p.isLayoutStale != c.wantRestart {
-					t.Errorf("stopped = %t, isLayoutStale = %t, want %t", hasStopped, p.isLayoutStale, c.wantRestart)
+				// The model's layout differs from the host's in other ways too.
+				want := p.service.Layout
+				want.TrustsIndexes = c.wantTrust
+				a := p.service.accounts[modelUser]
+				for range 3 {
+					time.Sleep(maxBackoff)
+					lastJob := a.startedAt
+					p.expectNoAlarm(p.runRound())
+					if hadJob := a.startedAt.After(lastJob); hadJob != c.wantPolls {
+						p.t.Errorf("the idle mailbox had a job = %t, want %t", hadJob, c.wantPolls)
+					}
+				}
+				if !reflect.DeepEqual(p.service.Layout, want) {
+					p.t.Errorf("the layout is %+v, want %+v", p.service.Layout, want)
 				}
 
-				if p.reloadExemptionSettings(t.Context()); p.forbidsBumpExemptions != (c.listIndex == "no") {
-					t.Errorf("forbidsBumpExemptions = %t", p.forbidsBumpExemptions)
+				if p.service.reloadExemptionSettings(t.Context()); p.service.forbidsBumpExemptions != (c.settings != listIndex) {
+					p.t.Errorf("forbidsBumpExemptions = %t", p.service.forbidsBumpExemptions)
 				}
 			})
 		})

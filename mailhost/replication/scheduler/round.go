@@ -58,6 +58,9 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	if err == nil {
 		err = p.checkPlugins(ctx, roles.Source)
 	}
+	if err == nil {
+		p.checkIndexSettings(ctx)
+	}
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
 	current.began = time.Now() // before listing users, since the list will miss any created later

@@ -37,7 +37,7 @@ type Pair struct {
 	Boundary Boundary
 	Logger   hclog.Logger
 
-	// Set before the first round.
+	// Set before the first round. See layout.go for later changes.
 	dovecot.Layout
 	servers          servers
 	files            *statedir.Buffer
@@ -54,9 +54,7 @@ type Pair struct {
 	// unsafe, or couldn't be read.
 	forbidsBumpExemptions bool
 
-	// Changes to Dovecot's settings (layout.go).
-	layoutLoadedAt time.Time // the local Dovecot's last reload that we've compared with Layout
-	isLayoutStale  bool
+	layoutLoadedAt time.Time // the local Dovecot's last reload that checkIndexSettings has handled
 
 	// Storage plugins (plugins.go).
 	plugins  []pluginState        // by side
@@ -158,21 +156,6 @@ const (
 // another process has locked the state directory. Later failures are logged and
 // retried.
 func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
-	for {
-		// Much of a Pair's state depends on the layout, so start from scratch.
-		fresh := &Pair{Local: p.Local, Peer: p.Peer, PeerCopy: p.PeerCopy, Boundary: p.Boundary, Logger: p.Logger}
-		if err := fresh.runUntilLayoutChanges(ctx, interval); err != nil || ctx.Err() != nil {
-			return err
-		}
-		p.Logger.Info("restarting replication because Dovecot's settings have changed")
-	}
-}
-
-// runUntilLayoutChanges is like Run, but also returns once p.Layout is stale.
-func (p *Pair) runUntilLayoutChanges(ctx context.Context, interval time.Duration) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // ends any admin requests that are still waiting
-
 	both, release, err := p.open(ctx)
 	if err != nil {
 		return err
@@ -188,7 +171,7 @@ func (p *Pair) runUntilLayoutChanges(ctx context.Context, interval time.Duration
 	// Fingerprints are based on Dovecot's mailbox list index, which is optional.
 	p.usesFingerprints = p.HasListIndex
 
-	for ctx.Err() == nil && !p.isLayoutStale {
+	for ctx.Err() == nil {
 		roles, err := p.readRoles(ctx)
 		if err != nil {
 			p.Logger.Warn("cannot query the cluster for the active copy, will retry", "error", err)
@@ -206,10 +189,10 @@ func (p *Pair) runUntilLayoutChanges(ctx context.Context, interval time.Duration
 	return nil
 }
 
-// runUntilRolesChange starts a round every interval until the roles or the
-// layout change, or ctx is done. It then cancels all jobs and waits for them to
-// exit. The start of a switchover's final phase counts as a change, and its
-// round is repeated until the cluster ends that phase.
+// runUntilRolesChange starts a round every interval until the roles change or
+// ctx is done. It then cancels all jobs and waits for them to exit. The start
+// of a switchover's final phase counts as a change, and its round is repeated
+// until the cluster ends that phase.
 func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	// The loop below only returns once ctx is canceled, which stops the jobs too.
@@ -261,12 +244,6 @@ func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval ti
 		if err := errors.Join(r.Err, reportErr, p.files.Flush()); err != nil && time.Since(warnedAt) > warningInterval {
 			p.Logger.Warn("replication round failed, will retry", "error", err)
 			warnedAt = time.Now()
-		}
-		// A restart would hold up a switchover, so it has to wait.
-		if !latest.Load().isSwitching() && p.hasLayoutChanged(ctx) {
-			p.isLayoutStale = true
-			cancel()
-			return
 		}
 		// If the round failed as a whole, as when a server is unreachable, let
 		// every mailbox retry as soon as a round gets through.
