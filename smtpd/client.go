@@ -149,10 +149,13 @@ func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	// the envelope, so take it from the command line.
 	path, _, ok := wire.SplitCommand(command)
 	path = mail.CleanText(path, maxRecordedPath) // may be arbitrary text rather than a valid address
-	if ok && stage == wire.StageMail {
+	switch {
+	case ok && stage == wire.StageMail:
 		env.ReversePath = path
-	} else if ok && stage == wire.StageRcpt {
+	case ok && stage == wire.StageRcpt:
 		env.Recipients = []string{path}
+	case stage == wire.StageRcpt:
+		env.Recipients = nil // the earlier recipients are still accepted
 	}
 	s.cfg.Rejected(mail.Trace{Address: cl.ipText, Session: cl.sessionID, User: cl.userName()}, env, line)
 }

@@ -101,7 +101,12 @@ func TestExcessRecipientsAreAllReportedButLoggedOncePerTransaction(t *testing.T)
 	cfg := testConfig(&queue{})
 	cfg.Limits.MaxRecipients = 1
 	reports := 0
-	cfg.Rejected = func(mail.Trace, mail.Envelope, string) { reports++ }
+	cfg.Rejected = func(_ mail.Trace, e mail.Envelope, _ string) {
+		reports++
+		if len(e.Recipients) > 0 && e.Recipients[0] != "d@example.org" {
+			t.Errorf("the accepted recipients %q were reported as rejected", e.Recipients)
+		}
+	}
 	var log strings.Builder
 	cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
 
@@ -112,9 +117,10 @@ func TestExcessRecipientsAreAllReportedButLoggedOncePerTransaction(t *testing.T)
 		for range transactions {
 			p.send(envelope)
 			p.want("250", "250")
-			for range excess {
+			for range excess - 1 {
 				p.cmd("RCPT TO:<d@example.org>", "452")
 			}
+			p.cmd(`RCPT TO:<a@b"c>`, "452")
 			p.cmd("RSET", "250")
 		}
 	})
