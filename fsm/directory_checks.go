@@ -180,17 +180,26 @@ func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Do
 		})
 	}
 
+	// Look at the queue first, since reading every domain for each one that's
+	// removed would stall the state machine.
+	relayQueue := mail.QueueRelay.Key(d.NextHop)
+	if !t.HasParked(relayQueue) && !hasQueued(t, func(queue mail.QueueKey) bool { return queue == relayQueue }) {
+		return false
+	}
+
 	// Any other next hop can be shared. We can't afford to read its queue to see
 	// whose mail it holds, and a busy smarthost's is rarely empty, so we don't
 	// warn if a remaining domain uses it.
-	for _, other := range append(slices.Collect(t.Domains()), written...) {
-		if x, ok := after(other.Key()); ok && x.NextHop == d.NextHop {
+	sharesNextHop := func(other directory.Domain) bool {
+		x, remains := after(other.Key())
+		return remains && x.NextHop == d.NextHop
+	}
+	for other := range t.Domains() {
+		if sharesNextHop(other) {
 			return false
 		}
 	}
-
-	relayQueue := mail.QueueRelay.Key(d.NextHop)
-	return t.HasParked(relayQueue) || hasQueued(t, func(queue mail.QueueKey) bool { return queue == relayQueue })
+	return !slices.ContainsFunc(written, sharesNextHop)
 }
 
 // hasQueued reports whether any queue that satisfies match contains messages.
