@@ -2,9 +2,12 @@ package member
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"mailraft/cluster/leader"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/resubmit"
 )
 
@@ -53,11 +56,26 @@ func (e *Engine) countActiveMessages(limit int64) int64 {
 // have reported to itself yet.
 func (e *Engine) memberPressures() []resubmit.MemberPressure {
 	members := append(e.activeManager.Pressures(), resubmit.MemberPressure{ID: e.id.ID, Pressure: e.resubmitPressure()})
+	return describeMembers(e.fsm.Settings(), members, e.node.Unresponsive())
+}
+
+// describeMembers fills in the Name and IsNeeded fields of members. A server
+// that has just died is unresponsive, but stays up until well after its failover.
+func describeMembers(s *tables.Settings, members []resubmit.MemberPressure, unresponsive []mail.MemberID) []resubmit.MemberPressure {
+	safeVoters := 0
+	for _, m := range s.Members {
+		isExhausted := slices.ContainsFunc(members, func(p resubmit.MemberPressure) bool { return p.ID == m.ID && p.IsExhausted() })
+		if m.Up && s.IsVoter(m.ID) && !isExhausted && !slices.Contains(unresponsive, m.ID) {
+			safeVoters++
+		}
+	}
+
 	for i, p := range members {
 		members[i].Name = p.ID.String()
-		if m := e.fsm.Settings().Member(p.ID); m != nil {
+		if m := s.Member(p.ID); m != nil {
 			members[i].Name = m.Name
 		}
+		members[i].IsNeeded = s.IsVoter(p.ID) && safeVoters <= len(s.Boundary.Voters)/2
 	}
 	return members
 }

@@ -57,11 +57,6 @@ type Request struct {
 	Sent                int  // recipients resubmitted so far
 	Pending             int  // subset of Sent that hasn't been delivered or failed yet
 	Deferred            int  // subset of Pending that the mailbox server has deferred
-
-	// Expendable is a member whose back pressure must not stop this automatic
-	// request, or 0. It runs on the server that the users have left, possibly
-	// because its disk is full, and the cluster has a quorum without it.
-	Expendable mail.MemberID
 }
 
 // settled returns the number of recipients that have been delivered or have failed.
@@ -187,15 +182,15 @@ type severity int
 const (
 	harmless  severity = iota
 	strained           // a member is at Medium or higher; only applies to manual requests
-	exhausted          // a member is about to run out of disk space or memory
+	exhausted          // a member that the quorum needs is about to run out of disk space or memory
 )
 
 // assessPressure returns the severity of the members' back pressure for q, and
 // the reason for it. Users are missing an automatic request's mail, so it only
-// stops to keep a member running.
+// stops to keep the quorum.
 func assessPressure(q Request, members []MemberPressure) (severity, string) {
 	for _, m := range members {
-		if reason := m.describeExhaustion(); reason != "" && m.ID != q.Expendable {
+		if reason := m.describeExhaustion(); reason != "" && m.IsNeeded {
 			return exhausted, m.Name + ": " + reason
 		}
 	}

@@ -90,7 +90,9 @@ var (
 
 // setPressure sets the readings of member 1, which is the only one to report.
 func (r *testRequests) setPressure(readings ...Resource) {
-	r.set(func() { r.members = []MemberPressure{{ID: 1, Name: "m1", Pressure: PressureOf(readings...)}} })
+	r.set(func() {
+		r.members = []MemberPressure{{ID: 1, Name: "m1", Pressure: PressureOf(readings...), IsNeeded: true}}
+	})
 }
 
 func (r *testRequests) ListOpen() (list []Request, rate int, changed <-chan struct{}) {
@@ -378,24 +380,25 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 	})
 }
 
-func TestAutomaticRequestOnlyStopsToKeepAMemberRunning(t *testing.T) {
+func TestAutomaticRequestOnlyStopsToKeepTheQuorum(t *testing.T) {
 	for _, c := range []struct {
-		name       string
-		reading    Resource
-		expendable mail.MemberID
-		want       int
+		name    string
+		reading Resource
+		isSpare bool
+		want    int
 	}{
 		{name: "disk below space-min", reading: diskHigh, want: 1000},
 		{name: "long queue", reading: Resource{Name: Queue, Level: High}, want: 1000},
 		{name: "medium memory use", reading: Resource{Name: Memory, Level: Medium}, want: 1000},
-		{name: "full disk on the previous server", reading: diskFull, expendable: 1, want: 1000},
-		{name: "full disk on another server", reading: diskFull, expendable: 2},
+		{name: "full disk on a member that the quorum can do without", reading: diskFull, isSpare: true, want: 1000},
+		{name: "full disk", reading: diskFull},
 		{name: "high memory use", reading: Resource{Name: Memory, Level: High}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newTestRequests()
 			r.setPressure(c.reading)
-			r.add(1, 1000, func(q *testRequest) { q.IsAutomatic, q.Expendable = true, c.expendable })
+			r.members[0].IsNeeded = !c.isSpare
+			r.add(1, 1000, func(q *testRequest) { q.IsAutomatic = true })
 			r.drive(t)
 			sleep(time.Minute)
 			if n := r.messages(1); n != c.want {

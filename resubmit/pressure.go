@@ -163,6 +163,10 @@ type MemberPressure struct {
 	ID   mail.MemberID
 	Name string
 	Pressure
+
+	// IsNeeded is set for each voter if the ones that are up and not exhausted
+	// don't form a quorum.
+	IsNeeded bool
 }
 
 // Highest returns the highest level among members, and the reason for it,
@@ -181,8 +185,11 @@ func (p Pressure) hasLongQueue() bool {
 	return slices.ContainsFunc(p.Resources, func(r Resource) bool { return r.Name == Queue && r.Level >= Medium })
 }
 
-// describeExhaustion explains which resource is so close to running out that
-// the member may have to exit. It returns "" if none is.
+// IsExhausted reports whether the member is so close to running out of disk
+// space or memory that it may have to exit.
+func (p Pressure) IsExhausted() bool { return p.describeExhaustion() != "" }
+
+// describeExhaustion explains which resource is exhausted, or returns "".
 //
 // High isn't enough for the disk, because a member refuses new mail at that
 // level in order to keep the remaining space for more important work.

@@ -3,13 +3,10 @@ package leader
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/failover"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 	"mailraft/resubmit"
 )
@@ -28,7 +25,6 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 	v := t.state.View()
 	defer v.Close()
 	now, _ := t.node.ClusterTime()
-	unresponsive := t.node.Unresponsive()
 
 	sums := map[uint64]tables.RequestCounts{} // by request ID, including shadow requests
 	for r := range v.OpenRequests() {
@@ -56,7 +52,6 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 			// until that's done.
 			Ready:         safetynet.CanAdvance(v.Tables, &r, now),
 			RetriesQueued: r.RetryCursor != nil,
-			Expendable:    findExpendable(v.Tables, &r, unresponsive),
 		})
 	}
 
@@ -67,35 +62,6 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 		list[i].Deferred = c.Deferred
 	}
 	return list, v.Params().ResubmitRate, changed
-}
-
-// findExpendable returns the value of resubmit.Request.Expendable for r.
-func findExpendable(t tables.Tables, r *tables.Request, unresponsive []mail.MemberID) mail.MemberID {
-	if !r.IsAutomatic() {
-		return 0
-	}
-	d, ok := t.Database(r.Database)
-	if !ok || d.Copy(d.Previous) == nil || d.Copy(d.Active) == nil {
-		return 0
-	}
-
-	previous := failover.FindHostMember(t, d, *d.Copy(d.Previous))
-	active := failover.FindHostMember(t, d, *d.Copy(d.Active))
-	if previous == nil || active != nil && active.ID == previous.ID {
-		return 0
-	}
-
-	voters := t.Settings().Boundary.Voters
-	remaining := 0
-	for _, id := range voters {
-		if id != previous.ID && !slices.Contains(unresponsive, id) {
-			remaining++
-		}
-	}
-	if remaining <= len(voters)/2 {
-		return 0
-	}
-	return previous.ID
 }
 
 // Advance implements resubmit.Requests. It processes a request's next batch,
