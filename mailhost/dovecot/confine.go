@@ -100,7 +100,7 @@ func moveUnder(root, location string) (moved string, paths []string) {
 	// becomes an arbitrary absolute path.
 	location = homeVariable.ReplaceAllString(location, "${1}~")
 	location = namedHome.ReplaceAllString(location, "${1}~")
-	location = fieldVariable.ReplaceAllString(location, "/field")
+	location = fieldVariable.ReplaceAllString(location, "/mailraft-field")
 
 	for _, match := range absolutePath.FindAllStringSubmatch(location, -1) {
 		paths = append(paths, filepath.Join(root, match[2]))

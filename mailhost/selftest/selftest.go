@@ -197,7 +197,7 @@ func (r *testRun) checkMailboxRoot(ctx context.Context) error {
 
 // unresolvedVariable matches a reference such as $SET:mail_path, or the
 // placeholder that Confine substitutes for a userdb variable.
-var unresolvedVariable = regexp.MustCompile(`\$(SET|ENV):|/field\b`)
+var unresolvedVariable = regexp.MustCompile(`\$(SET|ENV):|/mailraft-field`)
 
 // expandPath expands the variables in one of the test user's paths, such as
 // %{user}, for the model user. Paths can't be compared without that, because
