@@ -9,6 +9,7 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/hosttest"
+	"mailraft/mailhost/replication"
 )
 
 func TestReloadOnlyChangesWhetherIndexesAreReliedOn(t *testing.T) {
@@ -58,5 +59,22 @@ func TestReloadOnlyChangesWhetherIndexesAreReliedOn(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// A disabled account can't be synced to a new server. Without surveys, only its
+// jobs can tell that the mailbox is missing there.
+func TestOnlyCopyIsStillReportedWithoutFingerprints(t *testing.T) {
+	p, all := newPairWithUsers(2)
+	p.usesFingerprints = true
+	a := all[0]
+	a.checkpoint = summarizeSynced()
+	a.checkpoint.Locations[peer].Index = "/mail/user00"
+	a.checkpoint.Copies[local].IsOnlyCopy = true
+	a.state, a.err = replication.Denied, errDenied
+
+	p.stopUsingFingerprints()
+	if got := p.listUnreplicated()[local]; len(got) != 1 {
+		t.Errorf("the unreplicated mailboxes are %q, want the disabled one", got)
 	}
 }

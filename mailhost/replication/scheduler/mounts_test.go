@@ -51,7 +51,7 @@ func TestDisabledAccountOnAMissingDiskIsNotForgotten(t *testing.T) {
 	}
 
 	a.isUnmounted[peer] = true
-	if !a.isOnlyOn(peer) {
+	if !a.isOnlyOn(peer, true /* isSurveyed */) {
 		t.Error("removing the server with the only copy wouldn't need confirmation")
 	}
 	if a.isGone() {

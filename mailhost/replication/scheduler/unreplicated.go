@@ -20,7 +20,7 @@ import (
 func (p *Pair) listUnreplicated() (users [2][]string) {
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		for _, s := range replication.BothSides {
-			if p.accounts[user].isOnlyOn(s) {
+			if p.accounts[user].isOnlyOn(s, p.usesFingerprints) {
 				users[s] = append(users[s], user)
 			}
 		}
@@ -35,7 +35,7 @@ func (p *Pair) listUnreplicated() (users [2][]string) {
 // There are two sources of evidence. The survey gives a nonzero fingerprint for
 // each side where it found the files. Jobs set IsOnlyCopy if they've never
 // completed a sync, or the other side has since lost everything.
-func (a *account) isOnlyOn(s side) bool {
+func (a *account) isOnlyOn(s side, isSurveyed bool) bool {
 	// If a disk isn't mounted, assume that the files are on it.
 	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
 	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
@@ -45,7 +45,7 @@ func (a *account) isOnlyOn(s side) bool {
 		return false
 	case hasFiles && a.fingerprints[s.Other()] == 0:
 		return true
-	case a.isDisabled() && (a.wasLocated() || a.isUnlisted):
+	case a.isDisabled() && (isSurveyed && a.wasLocated() || a.isUnlisted):
 		// Jobs always fail for a disabled account, so they may set IsOnlyCopy
 		// even if it has no mail. Ignore it if the survey knew where to look
 		// (wasLocated), or if the account is unlisted and so may never have had
