@@ -145,6 +145,9 @@ func (h *host) recordRoutes() error {
 			h.printf("Note: Postfix passes some mail to a program through transport %s. If that program stores it in mailboxes, "+
 				"it bypasses mailraft, so route that mail to Dovecot instead.\n", transport)
 		}
+		for _, note := range routes.Notes {
+			h.printf("Note: %s\n", note)
+		}
 
 		// Detected values override saved ones. If another tool has reset a
 		// parameter since we changed it, Disconnect should restore the newer

@@ -12,11 +12,10 @@ import (
 // stored even on the passive server.
 
 // checkContentFilters rejects a content filter that delivers to Dovecot instead
-// of returning the mail to Postfix. overrides holds the "-o" options in
-// master.cf, keyed by SERVICE/TYPE/PARAMETER.
-func (s *detector) checkContentFilters(ctx context.Context, overrides Settings) {
+// of returning the mail to Postfix.
+func (s *detector) checkContentFilters(ctx context.Context) {
 	filters := map[string]bool{s.all["content_filter"]: true}
-	for name, value := range overrides {
+	for name, value := range s.overrides {
 		if path.Base(name) == "content_filter" {
 			filters[value] = true
 		}

@@ -150,6 +150,8 @@ type Routes struct {
 	// don't recognize. We leave them alone, since that may be an autoresponder
 	// or a list manager. But it may also store mail, so tell the admin.
 	UnknownPipes []string
+	// Notes tell the admin what will work differently once Postfix is connected.
+	Notes []string
 
 	mainCF      Settings            // parameters set in main.cf, unexpanded
 	tableRoutes map[string][]string // transports to Dovecot found in lookup tables, keyed by a parameter such as transport_maps
@@ -172,6 +174,7 @@ const (
 type detector struct {
 	Routes
 	all              Settings // every parameter, expanded, including defaults
+	overrides        Settings // the "-o" options in master.cf, keyed by SERVICE/TYPE/PARAMETER
 	users, listeners []string
 	errs             []error
 }
@@ -190,7 +193,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 	if err := cmp.Or(err, mainCFErr, overridesErr); err != nil {
 		return Routes{}, err
 	}
-	s := &detector{all: all, users: users, listeners: listeners}
+	s := &detector{all: all, overrides: overrides, users: users, listeners: listeners}
 	s.Routes = Routes{Originals: Settings{}, Filter: all.detectFilter(ctx, listeners), mainCF: mainCF, tableRoutes: map[string][]string{}}
 
 	s.Delimiters = all["recipient_delimiter"]
@@ -211,7 +214,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 	for _, param := range tableParameters {
 		s.inspectTables(ctx, param)
 	}
-	s.checkContentFilters(ctx, overrides)
+	s.checkContentFilters(ctx)
 	return s.Routes, errors.Join(s.errs...)
 }
 
@@ -291,6 +294,12 @@ func (s *detector) inspectService(ctx context.Context, transport string) {
 	s.recordAddedHeaders(name, fields[commandColumn], entry)
 	s.inspectLDAOptions(entry)
 	s.usesVirtual = s.usesVirtual || fields[commandColumn] == "virtual"
+
+	// A translated route no longer runs its service. Settings added since then
+	// must not make CheckConnected fail.
+	if fields[commandColumn] == "lmtp" && !s.isTranslated(transport) {
+		s.inspectLMTPClient(name)
+	}
 }
 
 // reachesDovecot reports whether a transport stores mail in this host's
@@ -314,6 +323,12 @@ func (s *detector) preserveVerification(name string) {
 
 func (s *detector) reject(format string, args ...any) {
 	s.errs = append(s.errs, fmt.Errorf(format, args...))
+}
+
+func (s *detector) addNote(note string) {
+	if !slices.Contains(s.Notes, note) {
+		s.Notes = append(s.Notes, note)
+	}
 }
 
 // classifyTransport returns the kind of agent behind a "service:nexthop" value,

@@ -169,8 +169,7 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 	// A route that we've already translated led to Dovecot then, even if we
 	// can't confirm it now because Dovecot is stopped.
 	kind := s.all.classifyTransport(ctx, transport)
-	isTranslated := strings.Contains(s.mainCF[translationsParameter], formatTranslation(transport))
-	isOtherLMTP := kind == lmtpAgent && !isTranslated && !s.all.isLocalDovecot(transport, s.listeners)
+	isOtherLMTP := kind == lmtpAgent && !s.isTranslated(transport) && !s.all.isLocalDovecot(transport, s.listeners)
 
 	switch {
 	case kind == pipeAgent && isOwn:
@@ -204,6 +203,11 @@ func (s *detector) addTableRoute(ctx context.Context, param, description, transp
 	// our transport, and the second by calling planTranslations. The empty
 	// values make Disconnect remove them again.
 	s.Originals[ourTransportParameter], s.Originals[translationsParameter] = "", ""
+}
+
+// isTranslated reports whether an earlier run mapped transport to ours.
+func (r Routes) isTranslated(transport string) bool {
+	return strings.Contains(r.mainCF[translationsParameter], formatTranslation(transport))
 }
 
 // planTranslations returns the main.cf settings that translate every route in
