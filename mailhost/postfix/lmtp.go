@@ -36,3 +36,13 @@ func (s *detector) inspectLMTPClient(service string) {
 			"If you need those rules, move them to header_checks, body_checks or a Sieve script.", strings.Join(checks, ", ")))
 	}
 }
+
+// noteLostVerification adds a note if the site verifies recipients, and its
+// probes will follow the named parameter to the members (see verifyPrefix).
+func (s *detector) noteLostVerification(name string) {
+	restrictions := s.all["smtpd_recipient_restrictions"] + " " + s.all["smtpd_relay_restrictions"]
+	if strings.Contains(restrictions, "reject_unverified_recipient") && s.mainCF[verifyPrefix+name] == "" {
+		s.addNote(fmt.Sprintf("reject_unverified_recipient can't detect unknown users behind %s, because mailraft accepts every address. "+
+			"To avoid backscatter, make sure that local_recipient_maps or virtual_mailbox_maps lists your users.", name))
+	}
+}

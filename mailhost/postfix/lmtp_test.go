@@ -47,3 +47,18 @@ func TestLaterGenericMapsAreNotABypass(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestLostRecipientVerificationIsNoted(t *testing.T) {
+	const verifies = "\nsmtpd_recipient_restrictions = reject_unverified_recipient"
+	for text, wantNotes := range map[string]int{
+		"mailbox_transport = lmtp:unix:private/x" + verifies:    1,
+		"virtual_transport = lmtp:[127.0.0.1]:10025" + verifies: 1,
+		"virtual_transport = lmtp:unix:private/x" + verifies:    0,
+		"mailbox_transport = lmtp:unix:private/x":               0,
+	} {
+		useConfig(t, text+"\n")
+		if routes, err := DetectRoutes(t.Context(), testUsers, testListeners); err != nil || len(routes.Notes) != wantNotes {
+			t.Errorf("%s: got %q, %v; want %d notes", text, routes.Notes, err, wantNotes)
+		}
+	}
+}

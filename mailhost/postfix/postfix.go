@@ -267,6 +267,7 @@ func (s *detector) addParameter(ctx context.Context, name string, a agent) {
 		s.addSampleRecipient(ctx, name != "mailbox_transport")
 	case usesFilter && isVirtual:
 		s.Originals[name] = s.mainCF[name]
+		s.noteLostVerification(name)
 	case usesFilter && s.mainCF[name] != "$virtual_transport":
 		s.reject("%s also points to the filter at %s; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
 	case a == lmtpAgent && s.all.isLocalDovecot(s.all[name], s.listeners):
@@ -313,12 +314,14 @@ func (s *detector) reachesDovecot(ctx context.Context, transport string) bool {
 // the named parameter's current value, unless the site already routes them
 // separately. It lists the address_verify_ counterpart in s.Originals, which
 // makes Plan set it. Parameters of local(8), such as mailbox_transport, have no
-// such counterpart, so they're skipped.
+// such counterpart, so they only get a note.
 func (s *detector) preserveVerification(name string) {
 	_, exists := s.all[verifyPrefix+name]
 	if exists && s.mainCF[verifyPrefix+name] == "" {
 		s.Originals[verifyPrefix+name] = ""
+		return
 	}
+	s.noteLostVerification(name)
 }
 
 func (s *detector) reject(format string, args ...any) {
