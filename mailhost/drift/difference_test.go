@@ -88,11 +88,11 @@ func (s site) takeInventory(t *testing.T, number int) *Inventory {
 	t.Setenv("MAIL_CONFIG", dir)
 
 	in := &Inventory{Items: map[string]Item{}, Addresses: []string{addresses[own]}}
+	in.addUsers(usualUsers + s.users)
 	if err := in.readPostfix(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	in.addDovecot(expand.Replace(usualDovecot + s.dovecot))
-	in.addUsers(usualUsers + s.users)
 	return in
 }
 

@@ -63,6 +63,7 @@ const (
 	quotaItem
 	certificateItem
 	crossVersionItem // a Dovecot value that's compared even if the versions differ: auth_mechanisms or an enforced quota
+	domainItem       // whether Postfix accepts mail for a domain; see domains.go
 )
 
 const (
@@ -95,13 +96,13 @@ func readInventory(ctx context.Context) (*Inventory, error) {
 		}
 	}
 
-	if err := inventory.readPostfix(ctx); err != nil {
-		return nil, err
-	}
 	if err := inventory.readDovecot(ctx, l.Server()); err != nil {
 		return nil, err
 	}
-	return inventory, inventory.readUsers(ctx, l.Server())
+	if err := inventory.readUsers(ctx, l.Server()); err != nil {
+		return nil, err
+	}
+	return inventory, inventory.readPostfix(ctx) // last, because it needs the users
 }
 
 // redactedCommandError returns an error that tells the admin to run the failed command.

@@ -98,6 +98,7 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 	}
 
 	in.addServices(out.services)
+	in.addHostnameDomains(expanded)
 	for option, value := range parseParameters(out.options) {
 		service, name := path.Split(option)
 		_, isBuiltIn := builtIn[name]

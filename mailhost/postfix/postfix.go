@@ -150,7 +150,8 @@ type Routes struct {
 	// don't recognize. We leave them alone, since that may be an autoresponder
 	// or a list manager. But it may also store mail, so tell the admin.
 	UnknownPipes []string
-	// Notes tell the admin what will work differently once Postfix is connected.
+	// Notes warn the admin about settings that may not work as they did on a
+	// single server.
 	Notes []string
 
 	mainCF      Settings            // parameters set in main.cf, unexpanded
@@ -215,6 +216,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 		s.inspectTables(ctx, param)
 	}
 	s.checkContentFilters(ctx)
+	s.noteHostnameDomains()
 	return s.Routes, errors.Join(s.errs...)
 }
 
