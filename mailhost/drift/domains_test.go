@@ -38,3 +38,23 @@ func TestUsersDomainMustNotDependOnTheHostname(t *testing.T) {
 		}
 	}
 }
+
+func TestStockDebianHostsInDifferentDomainsMatch(t *testing.T) {
+	stock := func(host, domain string) *Inventory {
+		const rest = "\nmydestination = $myhostname, HOST.DOMAIN, localhost.DOMAIN, , localhost\n"
+		mainCF := strings.NewReplacer("HOST", host, "DOMAIN", domain).Replace("myhostname = HOST.DOMAIN" + rest)
+		all := mainCF + "mydomain = " + domain + "\n"
+
+		in := &Inventory{Items: map[string]Item{}}
+		in.addUsers(usualUsers + "userdb: bert\n")
+		in.addPostfix(postconfOutput{
+			all: all, explicit: mainCF, builtIn: all, services: "mailraft unix - - n - - smtp\n",
+			expanded: strings.ReplaceAll(all, "$myhostname", host+"."+domain),
+		})
+		return in
+	}
+
+	if got := diffInventories(stock("mail", "example.org"), stock("vps7", "hoster.example"), false); len(got) > 0 {
+		t.Errorf("got differences: %+v", got)
+	}
+}

@@ -30,6 +30,10 @@ var (
 	// postfixUnordered matches lists whose order doesn't matter.
 	postfixUnordered = regexp.MustCompile(`^(mydestination|inet_protocols)$|(networks|_interfaces|_domains|_hosts|_exceptions)$`)
 
+	// qualifiedLocalhost matches a list entry such as localhost.example.org,
+	// which Debian's installer derives from the hostname.
+	qualifiedLocalhost = regexp.MustCompile(`(^|[\s,])localhost\.[^\s,]*`)
+
 	// serviceOption matches "-o name=value" and "-o {name = value}" in a
 	// master.cf entry.
 	serviceOption = regexp.MustCompile(` -o (\{([^{}]|\{[^{}]*})*}|\S+)`)
@@ -156,6 +160,9 @@ func parameterItem(name, value string, isBuiltIn bool) Item {
 	}
 
 	item := Item{Value: value, Shown: redactedText, IsUnordered: postfixUnordered.MatchString(name)}
+	if name == "mydestination" {
+		item.Value = qualifiedLocalhost.ReplaceAllString(value, "${1}localhost")
+	}
 	// mailraft points the site's transport parameter at its own master.cf
 	// service, as in "virtual_transport = mailraft:[127.0.0.1]:2525".
 	item.IsOurs = strings.HasPrefix(value, "mailraft:")
