@@ -132,9 +132,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		l.FolderPatterns = append(l.FolderPatterns, "INBOX")
 	}
 
-	// The INBOX namespace defaults to the global location, which is
-	// mail_location in Dovecot 2.3 and mail_driver in 2.4.
-	inboxLocation := cmp.Or(namespaceLocation(all, l.inboxSection), all.getFor("imap", "mail_location"), all.getFor("imap", "mail_driver"))
+	inboxLocation := all.inboxLocation(l.inboxSection)
 	l.Format, _, _ = strings.Cut(inboxLocation, ":")
 
 	// Classify each namespace for which doveconf prints a prefix, even an empty one.
@@ -200,6 +198,13 @@ func readNamespace(all settings, prefix setting, inboxLocation string) namespace
 		n.kind = virtual
 	}
 	return n
+}
+
+// inboxLocation returns the mail location of the INBOX namespace, given its
+// section. It defaults to the global location, which is mail_location in Dovecot
+// 2.3 and mail_driver in 2.4.
+func (all settings) inboxLocation(section string) string {
+	return cmp.Or(namespaceLocation(all, section), all.getFor("imap", "mail_location"), all.getFor("imap", "mail_driver"))
 }
 
 // namespaceLocation returns the mail location set in a namespace's section, or

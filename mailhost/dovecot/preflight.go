@@ -54,6 +54,36 @@ func (a *configAdditions) checkStorage() error {
 	return found.join()
 }
 
+// checkNestedNamespaces returns an error for a namespace that only exists inside
+// a section such as "protocol imap", if it's shared or stores personal mail.
+// Neither Layout nor doveadm sees it, so its mail wouldn't be replicated, and
+// Expunged wouldn't be locked in it.
+func (a *configAdditions) checkNestedNamespaces() error {
+	var found preflightErrors
+	for _, s := range a.site {
+		depth := slices.IndexFunc(s.sections, func(section string) bool { return strings.HasPrefix(section, "namespace ") })
+		if depth < 1 || slices.Contains(s.sections, "protocol doveadm") { // users can't reach doveadm's namespaces
+			continue
+		}
+		section := strings.TrimSpace(s.sections[depth]) // see setting.path
+		if section == a.inboxSection || len(a.site.find(section+"/*")) > 0 {
+			continue // only overrides a top-level namespace
+		}
+
+		inner := a.site.within(s.sections[:depth])
+		n := readNamespace(inner, setting{sections: []string{section}}, a.site.inboxLocation(a.inboxSection))
+		name := section + " in " + s.sections[depth-1]
+		switch {
+		case inner.getGlobal(section+"/disabled") == "yes":
+		case n.kind == shared:
+			found.add("%s is shared, but replication can't see it there; move it to the top level of the configuration", name)
+		case n.kind == personal && n.hasOwnLocation:
+			found.add("%s has its own location, which would not be replicated; move its folders into %s", name, a.inboxSection)
+		}
+	}
+	return found.join()
+}
+
 // ErrHomeIsMaildir means that RemovedFolder's directory, which is in the user's
 // home, would also be one of their own folders, and so be visible and replicated.
 var ErrHomeIsMaildir = errors.New("with LAYOUT=fs (mailbox_list_layout = fs), every directory in a user's home is a mail folder, " +

@@ -146,6 +146,18 @@ func (all settings) find(pattern string) (found settings) {
 	return found
 }
 
+// within returns the settings inside the given sections, outermost first, as if
+// they were at the top level.
+func (all settings) within(sections []string) (inner settings) {
+	for _, s := range all {
+		if len(s.sections) >= len(sections) && slices.Equal(s.sections[:len(sections)], sections) {
+			s.sections = s.sections[len(sections):]
+			inner = append(inner, s)
+		}
+	}
+	return inner
+}
+
 // getFor returns the value of the first setting that matches pattern, or "" if
 // there is none. A value in protocol's section, such as "protocol imap", takes
 // precedence over the global one. An empty protocol matches no section, and so
