@@ -205,3 +205,15 @@ func TestConnectWarnsAboutProgramsThatMayStoreMail(t *testing.T) {
 		}
 	}
 }
+
+func TestLargerPostfixSizeLimitIsNoted(t *testing.T) {
+	for limit, wantNote := range map[string]bool{"0": true, "209715200": true, "157286400": false, "10240000": false} {
+		s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+		s.member.Parameters = []api.Parameter{{Name: "message-size-max", Value: "150MiB"}}
+		s.Postconf("-e", "message_size_limit="+limit)
+		s.Must(Join(t.Context(), s.options))
+		if strings.Contains(s.screen.String(), "limit of 150MiB") != wantNote {
+			t.Errorf("message_size_limit = %s: got:\n%s", limit, &s.screen)
+		}
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 	"mailraft/internal/program"
 	"mailraft/internal/system"
 	"mailraft/mailhost/dovecot"
@@ -239,7 +240,24 @@ func (h *host) connectPostfix() error {
 			"to deliver to %s instead of Dovecot\n"+
 			"(spampd: DESTPORT in /etc/default/spampd) and restart it. Once it is up, run: postqueue -f\n\n", routes.Filter, members[0])
 	}
+	h.noteSizeLimit(routes.MaxMessageSize())
 	return h.routeBounces()
+}
+
+// noteSizeLimit prints a note if Postfix accepts messages that are too large
+// for the members. We leave the choice of limit to the admin, since a higher
+// one lets a single message use more disk space on both servers.
+func (h *host) noteSizeLimit(postfixLimit int64) {
+	const parameter = "message-size-max"
+	var params api.List[api.Parameter]
+	_ = h.Member.Get(h.ctx, "/v1/parameters", url.Values{"name": {parameter}}, &params) // a note isn't worth failing for
+
+	for _, p := range params.Items {
+		if limit, err := mail.ParseSize(p.Value); p.Name == parameter && err == nil && postfixLimit > limit {
+			h.printf("Note: Postfix accepts messages larger than mailraft's limit of %s. They will stay queued until they bounce. "+
+				"Set message_size_limit to at most %d on both servers, or run: mailraft config set %s=SIZE\n", p.Value, limit, parameter)
+		}
+	}
 }
 
 // recordFilterUsers sets h.saved.HasFilter, and stores the system users that

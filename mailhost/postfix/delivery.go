@@ -3,6 +3,7 @@ package postfix
 import (
 	"context"
 	"fmt"
+	"math"
 	"regexp"
 	"strconv"
 	"strings"
@@ -82,6 +83,16 @@ func (s *detector) recordAddedHeaders(name, command, entry string) {
 func (r Routes) MembersSplitRecipients(originals Settings) bool {
 	_, needsSplitting := originals[recipientLimitParameter]
 	return needsSplitting && !r.AddsOriginalTo && r.Filter == ""
+}
+
+// MaxMessageSize returns Postfix's message_size_limit in bytes. It returns
+// math.MaxInt64 if there's no limit, and 0 if the value is invalid.
+func (r Routes) MaxMessageSize() int64 {
+	size, err := strconv.ParseInt(r.messageSizeLimit, 10, 64)
+	if err == nil && size == 0 {
+		return math.MaxInt64
+	}
+	return size
 }
 
 const day = 24 * time.Hour

@@ -157,6 +157,8 @@ type Routes struct {
 	mainCF      Settings            // parameters set in main.cf, unexpanded
 	tableRoutes map[string][]string // transports to Dovecot found in lookup tables, keyed by a parameter such as transport_maps
 	usesVirtual bool                // a route delivers with virtual(8)
+
+	messageSizeLimit string // message_size_limit, expanded
 }
 
 // An agent is a kind of Postfix delivery agent.
@@ -197,7 +199,7 @@ func DetectRoutes(ctx context.Context, users, listeners []string) (Routes, error
 	s := &detector{all: all, overrides: overrides, users: users, listeners: listeners}
 	s.Routes = Routes{Originals: Settings{}, Filter: all.detectFilter(ctx, listeners), mainCF: mainCF, tableRoutes: map[string][]string{}}
 
-	s.Delimiters = all["recipient_delimiter"]
+	s.Delimiters, s.messageSizeLimit = all["recipient_delimiter"], all["message_size_limit"]
 
 	// Without a mailbox_transport, local(8) delivers to system users itself, so
 	// its mailbox_command is what we need to inspect.
