@@ -179,7 +179,9 @@ func (s *Setup) mustRequireTLS() bool {
 // = yes" preserves such an exception. We leave that to the admin, since adding
 // it for a network could override a stricter section and expose passwords.
 func (s *Setup) CheckCleartextLogins() error {
-	if !s.mustRequireTLS() {
+	// If our file already requires TLS, nothing would change, so don't block a
+	// repair or a replacement.
+	if !s.mustRequireTLS() || s.current.getGlobal("ssl") == "required" {
 		return nil
 	}
 
