@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -189,7 +190,10 @@ func (s *Setup) CheckCleartextLogins() error {
 	for _, found := range s.site {
 		allowsCleartext := found.name == "auth_allow_cleartext" && found.value == "yes"
 		trustsOtherHosts := found.name == "login_trusted_networks" && found.value != "" && !onlyLoopback.MatchString(found.value)
-		if allowsCleartext || trustsOtherHosts {
+		// The list can also be a section, in which each network is a setting.
+		isInTrustedSection := slices.Contains(found.sections, "login_trusted_networks ")
+		listsOtherHost := isInTrustedSection && found.value == "yes" && !onlyLoopback.MatchString(found.name)
+		if allowsCleartext || trustsOtherHosts || listsOtherHost {
 			exceptions = append(exceptions, found.path())
 		}
 	}

@@ -166,6 +166,8 @@ func TestCleartextExceptionsAreNotLockedOut(t *testing.T) {
 		{site: "dovecot-2.4", settings: remote, want: "allowed by remote 192.0.2.80/auth_allow_cleartext"},
 		{site: "dovecot-2.4", settings: "login_trusted_networks = ::1 192.0.2.80\n", want: "allowed by login_trusted_networks"},
 		{site: "dovecot-2.4", settings: "login_trusted_networks = 127.0.0.0/8 ::1/128\n", want: "<nil>"},
+		{site: "dovecot-2.4", settings: "login_trusted_networks {\n192.0.2.80 = yes\n}\n", want: "allowed by login_trusted_networks"},
+		{site: "dovecot-2.4", settings: "login_trusted_networks {\n127.0.0.1 = yes\n}\n", want: "<nil>"},
 		{site: "dovecot-2.4", settings: "auth_allow_cleartext = yes\n" + remote, want: "<nil>"},
 		{site: "dovecot-2.4", settings: "ssl = required\nlogin_trusted_networks = 192.0.2.80\n", want: "<nil>"},
 		{site: "dovecot-2.3", settings: "login_trusted_networks = 192.0.2.80\n", want: "<nil>"},
