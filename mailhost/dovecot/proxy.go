@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -166,7 +167,46 @@ func (a *configAdditions) addProxy() {
 	}
 
 	a.RequiresTLS = a.mustRequireTLS()
+	if paths := a.listIneffectiveTLSRules(); len(paths) > 0 {
+		a.addNote("Behind HAProxy, Dovecot 2.4 accepts logins without TLS wherever ssl isn't set to required, so check %s. "+
+			`See "Logins without TLS on Dovecot 2.4" in docs/install/clients.md.`, strings.Join(paths, " and "))
+	}
 }
+
+// listIneffectiveTLSRules returns the paths of the settings under which Dovecot
+// 2.4 refuses logins without TLS now, but will accept them behind HAProxy.
+func (s *Setup) listIneffectiveTLSRules() (paths []string) {
+	if s.Version != "2.4" {
+		return nil
+	}
+	globalSSL := s.site.getGlobal("ssl")
+	if s.mustRequireTLS() {
+		globalSSL = "required"
+	}
+
+	for _, found := range s.site {
+		if found.name != "ssl" && found.name != "auth_allow_cleartext" {
+			continue
+		}
+		if len(found.sections) > 0 && !loginFilter.MatchString(found.sections[len(found.sections)-1]) {
+			continue
+		}
+
+		section := s.site.within(found.sections)
+		ssl := cmp.Or(section.getGlobal("ssl"), globalSSL)
+		if len(found.sections) == 0 {
+			ssl = globalSSL
+		}
+		allowsCleartext := cmp.Or(section.getGlobal("auth_allow_cleartext"), s.site.getGlobal("auth_allow_cleartext")) == "yes"
+		if ssl != "required" && !allowsCleartext {
+			paths = append(paths, found.path())
+		}
+	}
+	return paths
+}
+
+// loginFilter matches the sections that can apply to a mail client's login.
+var loginFilter = regexp.MustCompile(`^(remote |local |local_name |protocol (imap|pop3|sieve)$)`)
 
 // mustRequireTLS reports whether we have to change "ssl = yes" to "required" to
 // keep cleartext logins forbidden. Dovecot 2.4 would otherwise treat every
