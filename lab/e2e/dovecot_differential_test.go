@@ -119,7 +119,17 @@ func (s *recordedSession) exceedQuota() {
 	for n := range 14 {
 		s.deliver(fmt.Sprint("filler", n))
 	}
-	s.send("GETQUOTAROOT INBOX", "SELECT INBOX", "COPY 1 ~Archive")
+	s.send("GETQUOTAROOT INBOX", "SELECT INBOX")
+
+	// Dovecot can send freed memory in place of the whole reason for refusing
+	// this, with or without our settings, so only record the status.
+	for _, line := range s.exchange("COPY 1 ~Archive") {
+		if strings.HasPrefix(line, "x NO") {
+			line = "refused"
+		}
+		s.record("last COPY", line)
+	}
+
 	s.expunge("1:10")
 	s.send("SELECT ~Trash")
 	s.expunge("1:*")
@@ -253,7 +263,7 @@ func (s *recordedSession) exchange(command string) (lines []string) {
 	for line := ""; !strings.HasPrefix(line, "x "); {
 		line = s.readLine(s.conn)
 		if !strings.Contains(line, "HIGHESTMODSEQ") {
-			lines = append(lines, incidentalText.ReplaceAllString(line, "$1"))
+			lines = append(lines, incidentalText.ReplaceAllString(line, ""))
 		}
 	}
 	slices.Sort(lines)
@@ -262,7 +272,6 @@ func (s *recordedSession) exchange(command string) (lines []string) {
 
 // incidentalText matches what may differ between two sessions.
 var incidentalText = regexp.MustCompile(strings.Join([]string{
-	`(OVERQUOTA).*`,     // Dovecot can send freed memory here, with or without our settings
 	`\b\d{10}\b`,        // UIDVALIDITY
 	` \([\d.+ ]+secs\)`, // timings
 	` ?\\(?:Un)?Marked`, // depends on file times

@@ -29,7 +29,7 @@ type pluginSite struct {
 // pluginSites returns the sites for the Dovecot version under test.
 func pluginSites() map[string]pluginSite {
 	trained := []string{"call: spam m00", "call: ham m00"}
-	overQuota := []string{"lmtp: 552", "OVERQUOTA", "lmtp: 250 late"}
+	overQuota := []string{"lmtp: 552", "last COPY: refused", "lmtp: 250 late"}
 
 	sites := map[string]pluginSite{
 		"spam training": {imapPlugins: "imap_sieve", settings: spamTraining(""), logsSkippedCopies: true, evidence: trained},
