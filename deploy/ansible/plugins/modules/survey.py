@@ -218,8 +218,8 @@ class Survey:
         web = read_settings(find(*APACHE_SETTINGS, *NGINX_SETTINGS))
         # Without -P, Dovecot 2.3 hides the path of its TLS key.
         files, directories = list_named_paths("\n".join([self.run("doveconf -nP"), postfix, web, read_settings(find(*RSPAMD_SETTINGS))]))
-        # Extra paths are copied first, and tar can't replace a directory that it has created with a symlink.
-        extra_parents = [path for path in list_parents(self.module.params["paths"]) if os.path.isdir(path) and not os.path.islink(path)]
+        # The "/." makes tar follow a symlink. It couldn't create one, since copying the extra path has left a directory there.
+        extra_parents = [path + "/." for path in list_parents(self.module.params["paths"]) if os.path.isdir(path)]
         fields = dict(re.findall(r"(?m)^(\w+)\t *(.*)", self.run("doveadm user", self.module.params["user"])))
         floating_ip = "".join(re.findall(r"virtual_ipaddress {\s*([\d.]+)", read("/etc/keepalived/keepalived.conf"))[:1])
         addresses = {i["address"].split("/")[0] for i in host["interfaces"] if i["name"] not in ("lo", "wg0")} - {floating_ip}
