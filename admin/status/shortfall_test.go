@@ -105,6 +105,7 @@ func TestRejectedFailoverMailIsReportedAfterExpiryUntilDismissed(t *testing.T) {
 	b.SetHealth("DB1", "a", true)
 	b.SetHealth("DB1", "b", true)
 	expectShortfall(t, b, "is no longer in the Safety Net", "mailraft resubmit cancel 1")
+	expectShortfall(t, b, "is no longer in the Safety Net", "mailraft message track --state "+string(api.StateResubmitFailed)+" --request 1")
 
 	b.Must(command.KindRequestChange, command.RequestChange{Op: ops.Cancel, Request: 1, Dismiss: true})
 	expectNoShortfall(t, b)

@@ -107,7 +107,7 @@ func printCoverage(w screen, list api.CoverageList) {
 }
 
 func printDiskUsage(w screen, list api.CoverageList) {
-	t := newTable(w, "database\tdeliveries\tundelivered\toldest\tnewest\tdisk\tper hour\tprojected")
+	t := newTable(w, "database\tdeliveries\tresubmit failed\toldest\tnewest\tdisk\tper hour\tprojected")
 	var projected int64
 	for _, c := range list.Items {
 		d := c.Disk
