@@ -55,7 +55,7 @@ func (s *detector) inspectLDAOptions(command string) {
 	}
 	if match := fixedDomain.FindStringSubmatch(command); match != nil {
 		s.reject("dovecot-lda is run with -d %s, but mailraft would keep each recipient's own domain; "+
-			"add aliases for any other domains, then pass the whole recipient address to -d; %s", match[1], aliasAdvice)
+			"add aliases for any other domains, then pass the recipient's own domain to -d; %s", match[1], aliasAdvice)
 	}
 
 	match := folderOption.FindStringSubmatch(command)
