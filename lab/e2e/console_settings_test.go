@@ -13,7 +13,7 @@ func (v *visitor) changeHoldTime() {
 	v.clickDialog(`[href$="/settings/safety-net-hold-time"]`)
 	v.fill("value", "3s")
 	v.awaitText("dialog .note.no", "from the Safety Net")
-	v.awaitElement("dialog input[name=consent]")
+	v.awaitElement("dialog input[name=confirm]")
 	v.checkWidth("settings", 1440)
 	v.takePicture("settings")
 	v.fill("value", "3.00:00:00")
