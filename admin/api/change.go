@@ -25,7 +25,7 @@ type Change struct {
 	Count    int          `json:"count"`           // number of items changed, or that would be changed
 	Items    []ChangeItem `json:"items"`
 	Warnings []string     `json:"warnings,omitempty"`
-	// Whether the request must give the cluster name in its consent field,
+	// Whether the request must give the cluster name in its confirm field,
 	// because the change deletes, bounces or redirects mail.
 	NeedsConfirmation bool `json:"needs_confirmation,omitempty"`
 }

@@ -60,7 +60,7 @@ func TestPreviewEstimatesTheSizeOfTheSafetyNet(t *testing.T) {
 
 func TestDataLossIsConfirmedWithBoundaryName(t *testing.T) {
 	c := startWithHoldTime(t, "3s", true)
-	path := "/settings/" + holdTimeParameter + "?consent=example" // a link must not be able to confirm the change
+	path := "/settings/" + holdTimeParameter + "?confirm=example" // a link must not be able to confirm the change
 	form := url.Values{"token": {c.token()}, "value": {"3s"}, "reason": {"full"}}
 	if code, text := c.post(path, form, nil); code != http.StatusConflict {
 		t.Errorf("without confirmation: %d %s", code, text)
