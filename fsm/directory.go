@@ -29,8 +29,10 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")
 	}
 	// Unless forced, don't cut off a domain that still has addresses or queued mail.
-	if warnings := DomainWarnings(t.Tables, c); len(warnings) > 0 && !c.Force && !c.Partial {
-		return command.Reject(501, "5.5.4", "%s", warnings[0])
+	if !c.Force && !c.Partial {
+		if warnings := DomainWarnings(t.Tables, c); len(warnings) > 0 {
+			return command.Reject(501, "5.5.4", "%s", warnings[0])
+		}
 	}
 
 	removed := removeObjects(t, c.Remove)
