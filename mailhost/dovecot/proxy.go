@@ -221,13 +221,16 @@ func (s *Setup) mustRequireTLS() bool {
 // it for a network could override a stricter section and expose passwords.
 func (s *Setup) CheckCleartextLogins() error {
 	// If our file already requires TLS, nothing would change, so don't block a
-	// repair or a replacement.
+	// repair, or "host replace" on the surviving server.
 	if !s.mustRequireTLS() || s.current.getGlobal("ssl") == "required" {
 		return nil
 	}
 
 	var exceptions []string
 	for _, found := range s.site {
+		if slices.Contains(found.sections, "protocol lmtp") { // trusts its clients for XCLIENT, not for logins
+			continue
+		}
 		allowsCleartext := found.name == "auth_allow_cleartext" && found.value == "yes"
 		trustsOtherHosts := found.name == "login_trusted_networks" && found.value != "" && !onlyLoopback.MatchString(found.value)
 		// The list can also be a section, in which each network is a setting.

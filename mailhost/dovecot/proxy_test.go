@@ -34,3 +34,11 @@ func TestIneffectiveTLSRulesAreNoted(t *testing.T) {
 		}
 	}
 }
+
+func TestTrustedLMTPClientsAreNotACleartextException(t *testing.T) {
+	site := parseSettings("ssl = yes\nprotocol lmtp {\nlogin_trusted_networks = 192.0.2.80\n}")
+	s := &Setup{Layout: Layout{Version: "2.4"}, site: site, current: site}
+	if err := s.CheckCleartextLogins(); err != nil {
+		t.Error(err)
+	}
+}
