@@ -74,7 +74,10 @@ func TestOnlyCopyIsStillReportedWithoutFingerprints(t *testing.T) {
 	a.state, a.err = replication.Denied, errDenied
 
 	p.stopUsingFingerprints()
-	if got := p.listUnreplicated()[local]; len(got) != 1 {
-		t.Errorf("the unreplicated mailboxes are %q, want the disabled one", got)
+	a.checkpoint.Copies[local].Messages = 1
+	for _, a.isUnlisted = range []bool{false, true} {
+		if got := p.listUnreplicated()[local]; len(got) != 1 {
+			t.Errorf("isUnlisted = %t: the unreplicated mailboxes are %q, want the disabled one", a.isUnlisted, got)
+		}
 	}
 }

@@ -57,6 +57,9 @@ func mostMailboxesMissing(all []*account, active side) bool {
 func (p *Pair) isUsedByOtherAccount(own *account, s side) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if !p.usesFingerprints { // they were discarded while own's job was running, so we can't tell
+		return true
+	}
 
 	for _, a := range p.accounts {
 		if a == own || a.state == replication.Denied {

@@ -39,13 +39,14 @@ func (a *account) isOnlyOn(s side, isSurveyed bool) bool {
 	// If a disk isn't mounted, assume that the files are on it.
 	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
 	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
+	mayHaveNoMailbox := a.isUnlisted && (isSurveyed || a.checkpoint.Copies[s].Messages == 0)
 
 	switch {
 	case isEmpty || a.checkpoint.IsRemoved:
 		return false
 	case hasFiles && a.fingerprints[s.Other()] == 0:
 		return true
-	case a.isDisabled() && (isSurveyed && a.wasLocated() || a.isUnlisted):
+	case a.isDisabled() && (isSurveyed && a.wasLocated() || mayHaveNoMailbox):
 		// Jobs always fail for a disabled account, so they may set IsOnlyCopy
 		// even if it has no mail. Ignore it if the survey knew where to look
 		// (wasLocated), or if the account is unlisted and so may never have had
