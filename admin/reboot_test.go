@@ -191,6 +191,7 @@ func TestEachEventRespectsStandbyRating(t *testing.T) {
 		"differing files":      {find(api.FindingFilesDiffer), ready},
 		"uncompared files":     {find(api.FindingFileCompareFailed), ready},
 		"unsafe permissions":   {find(api.FindingPermissions), ready},
+		"a nested namespace":   {find(api.FindingNestedNamespace), ready},
 		"a full state disk":    {find(api.FindingStateDisk), ready},
 		"a disabled account":   {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1, Disabled: 1}}), ready},
 		"a nearly full disk":   {find(api.FindingDiskLow), remarkable},
@@ -199,7 +200,7 @@ func TestEachEventRespectsStandbyRating(t *testing.T) {
 		"a mailbox far behind": {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1}}), impaired},
 		"waiting mailboxes":    {report(command.DatabaseChange{Run: tables.RunState{Waiting: 3}}), impaired},
 		"stale passwords":      {find(api.FindingUserReplication), impaired},
-		"a failed rehearsal":   {find(api.FindingSelfTestFailed), impaired},
+		"a failed self-test":   {find(api.FindingSelfTestFailed), impaired},
 		"a bypass in Postfix":  {find(api.FindingPostfixBypass), impaired},
 		"different settings": {func(s *testSite, passive string) {
 			s.ReportServer(passive, api.ServerReport{Comparison: &api.Comparison{At: s.Now, Count: 1}})

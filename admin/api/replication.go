@@ -40,6 +40,9 @@ type Replication struct {
 	Seeding Seeding `json:"seeding,omitzero"` // progress of the initial sync; omitted if no mailbox is having one
 	// Number of mailboxes whose folder subscriptions couldn't be replicated.
 	StaleSubscriptions int `json:"stale_subscriptions,omitempty"`
+	// Whether the replication service must be restarted to pick up a change to
+	// the mailbox server's settings.
+	NeedsRestart bool `json:"needs_restart,omitempty"`
 	// Whether the copy's server is missing its mail disk or hasn't reported
 	// since it came back up. If so, the copy won't be activated automatically.
 	MayBeEmpty bool `json:"may_be_empty,omitempty"`

@@ -109,6 +109,7 @@ const (
 	FindingProxyMisrouting     = tables.FindingProxyMisrouting
 	FindingDovecotPort         = tables.FindingDovecotPort
 	FindingDovecotSettings     = tables.FindingDovecotSettings
+	FindingNestedNamespace     = tables.FindingNestedNamespace
 	FindingUserList            = tables.FindingUserList
 	FindingLookupSlow          = tables.FindingLookupSlow
 	FindingLoginsQueued        = tables.FindingLoginsQueued

@@ -147,6 +147,10 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failedCondition("no greeting"),
 		fixes: []fix{restartDovecot, advise("If that does not help, check the log", "doveadm log errors")},
 	},
+	api.FindingNestedNamespace: {
+		text:  "a Dovecot namespace is hidden from replication",
+		fixes: []fix{advise("Correct it on both servers, then reload the services", "systemctl reload dovecot mailraft-host")},
+	},
 	api.FindingUserReplication: {
 		text: "MariaDB is not replicating, so users and passwords may be stale",
 		fixes: []fix{

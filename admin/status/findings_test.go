@@ -84,6 +84,21 @@ func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
 	}
 }
 
+func TestOutdatedServiceWarnsWithoutImpairingTheStandby(t *testing.T) {
+	b := admintest.NewSite(t)
+	for _, needsRestart := range []bool{true, false} {
+		b.ReportReplication(command.DatabaseChange{Run: api.RunState{SupportsSwitchover: true, NeedsRestart: needsRestart}})
+
+		status := currentStatus(t, b)
+		if isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "Dovecot's previous settings"); isWarned != needsRestart {
+			t.Errorf("with NeedsRestart = %t, got problems %q", needsRestart, status.Reasons)
+		}
+		if _, metrics := fetch(newReporter(b).HealthHandler(), "/metrics"); !hasSeries(metrics, `mailraft_service_status{check="failover"} 1`) {
+			t.Errorf("with NeedsRestart = %t, a failover isn't expected to work", needsRestart)
+		}
+	}
+}
+
 func TestWipedMailboxesAreCritical(t *testing.T) {
 	b := admintest.NewSite(t)
 	for _, count := range []int{2, 0} {

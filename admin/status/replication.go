@@ -68,6 +68,14 @@ func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 	if r.StaleSubscriptions > 0 && !isExplained {
 		e.reportStaleSubscriptions(d, c)
 	}
+	if r.NeedsRestart {
+		e.reportOutdatedService(d)
+	}
+}
+
+func (e *evaluator) reportOutdatedService(d *api.Database) {
+	key := "database " + d.Name + ": the replication service is still using Dovecot's previous settings"
+	e.warnWithKey(key, key, advise("Once both servers have the new settings, restart it on both", "systemctl restart mailraft-host"))
 }
 
 func (e *evaluator) reportStaleSubscriptions(d *api.Database, c api.DatabaseCopy) {

@@ -130,7 +130,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	hold := v.Params().SafetyNetHoldTime
 	record := d.ReplicationOf(c.Name)
 	r := &api.Replication{Failures: record.Failures, Failed: record.Failed, Unseeded: record.Unseeded, Waiting: record.Waiting}
-	r.StaleSubscriptions = record.StaleSubscriptions
+	r.StaleSubscriptions, r.NeedsRestart = record.StaleSubscriptions, record.NeedsRestart
 
 	since := now                    // when the copy started falling behind
 	staleLag := hold / staleDivisor // lag beyond which it's stale

@@ -248,7 +248,7 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 	r := d.ReplicationOf(reported.Name)
 	r.ReportedAt, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
-	r.StaleSubscriptions = c.Run.StaleSubscriptions
+	r.StaleSubscriptions, r.NeedsRestart = c.Run.StaleSubscriptions, c.Run.NeedsRestart
 	if r.Switchover != 0 {
 		t.PutCompared(d.Name, reported.Name, c.Compared)
 	}
@@ -327,7 +327,7 @@ func updateReplicationRecords(t *tables.Tx, d *tables.Database) {
 		}
 		if c.Name == d.Active { // reports about the active copy are ignored, so nothing else would clear these
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
-			r.Seeding, r.StaleSubscriptions, r.IsDamaged = tables.Seeding{}, 0, false
+			r.Seeding, r.StaleSubscriptions, r.NeedsRestart, r.IsDamaged = tables.Seeding{}, 0, false, false
 		}
 		records = append(records, r)
 	}

@@ -40,11 +40,12 @@ type Replication struct {
 	// (the catch-up), respectively.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
 	CatchUp    mail.Time `cbor:"19,keyasint,omitempty"`
-	// Waiting, Seeding and StaleSubscriptions are also copied from the last
-	// report's RunState.
+	// Waiting, Seeding, StaleSubscriptions and NeedsRestart are also copied
+	// from the last report's RunState.
 	Waiting            int     `cbor:"10,keyasint,omitempty"`
 	Seeding            Seeding `cbor:"21,keyasint,omitempty"`
 	StaleSubscriptions int     `cbor:"23,keyasint,omitempty"`
+	NeedsRestart       bool    `cbor:"33,keyasint,omitempty"`
 
 	// Exceptions is set if some mailboxes are behind the rest, which are called
 	// healthy. Copy.DataThrough is then the time of the one furthest behind,
@@ -150,6 +151,9 @@ type RunState struct {
 	// Number of mailboxes that have lost most of their mail on both copies.
 	// While there are any, the Safety Net retains mail as it does in an outage.
 	WipedMailboxes int `cbor:"9,keyasint,omitempty" json:"wiped_mailboxes,omitempty"`
+	// Whether the service must be restarted to pick up a change to the mailbox
+	// server's settings. This doesn't affect failover.
+	NeedsRestart bool `cbor:"10,keyasint,omitempty" json:"needs_restart,omitempty"`
 }
 
 // Seeding is the progress of the initial sync. For a new copy it covers all

@@ -148,6 +148,7 @@ const (
 	FindingProxyMisrouting     FindingKind = "proxy-misrouting"     // HAProxy responds, but isn't routing to the active Dovecot
 	FindingDovecotPort         FindingKind = "dovecot-port"         // the local Dovecot sends no greeting on one of its ports
 	FindingDovecotSettings     FindingKind = "dovecot-settings"     // our Dovecot settings are missing or no longer compatible
+	FindingNestedNamespace     FindingKind = "nested-namespace"     // a namespace is defined where replication can't see it
 	FindingUserList            FindingKind = "user-list"            // Dovecot can't list its users, though it may serve some
 	FindingLookupSlow          FindingKind = "lookup-slow"          // user lookups time out, though the user database is reachable
 	FindingLoginsQueued        FindingKind = "logins-queued"        // logins keep queueing in Dovecot, and may time out

@@ -54,31 +54,40 @@ func (a *configAdditions) checkStorage() error {
 	return found.join()
 }
 
-// checkNestedNamespaces returns an error for a namespace that only exists inside
+// CheckNestedNamespaces returns an error for a namespace that only exists inside
 // a section such as "protocol imap", if it's shared or stores personal mail.
 // Neither Layout nor doveadm sees it, so its mail wouldn't be replicated, and
-// Expunged wouldn't be locked in it.
-func (a *configAdditions) checkNestedNamespaces() error {
+// Expunged wouldn't be locked in it. It returns nil if the configuration can't
+// be read, which CheckSetup reports.
+func CheckNestedNamespaces(ctx context.Context, server doveadm.Server) error {
+	l, all, err := readLayout(ctx, server)
+	if err != nil {
+		return nil
+	}
+	return l.checkNestedNamespaces(all)
+}
+
+func (l Layout) checkNestedNamespaces(all settings) error {
 	var found preflightErrors
-	for _, s := range a.site {
+	for _, s := range all {
 		depth := slices.IndexFunc(s.sections, func(section string) bool { return strings.HasPrefix(section, "namespace ") })
 		if depth < 1 || slices.Contains(s.sections, "protocol doveadm") { // users can't reach doveadm's namespaces
 			continue
 		}
 		section := strings.TrimSpace(s.sections[depth]) // see setting.path
-		if section == a.inboxSection || len(a.site.find(section+"/*")) > 0 {
+		if section == l.inboxSection || len(all.find(section+"/*")) > 0 {
 			continue // only overrides a top-level namespace
 		}
 
-		inner := a.site.within(s.sections[:depth])
-		n := readNamespace(inner, setting{sections: []string{section}}, a.site.inboxLocation(a.inboxSection))
+		inner := all.within(s.sections[:depth])
+		n := readNamespace(inner, setting{sections: []string{section}}, all.inboxLocation(l.inboxSection))
 		name := section + " in " + s.sections[depth-1]
 		switch {
 		case inner.getGlobal(section+"/disabled") == "yes":
 		case n.kind == shared:
 			found.add("%s is shared, but replication can't see it there; move it to the top level of the configuration", name)
 		case n.kind == personal && n.hasOwnLocation:
-			found.add("%s has its own location, which would not be replicated; move its folders into %s", name, a.inboxSection)
+			found.add("%s has its own location, which would not be replicated; move its folders into %s", name, l.inboxSection)
 		}
 	}
 	return found.join()

@@ -37,7 +37,11 @@ func TestLaterNestedNamespaceIsNotMistakenForMissingSettings(t *testing.T) {
 	plan, err := planPair(t, h)
 	h.Must(err)
 	h.Must(plan.Apply(t.Context()))
+	h.Must(CheckNestedNamespaces(t.Context(), doveadm.Server{}))
 
 	h.Outputs["doveconf -aP"] += "protocol imap {\nnamespace a {\nlocation = maildir:/srv/a\nprefix = A/\n}\n}\n"
 	h.Must(CheckSetup(t.Context(), doveadm.Server{}))
+	if CheckNestedNamespaces(t.Context(), doveadm.Server{}) == nil {
+		t.Error("the watchdog wouldn't report the namespace either")
+	}
 }

@@ -215,6 +215,15 @@ func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 	expect(t, "a missing plugin", c.run(t.Context(), runInfo{isAfterReload: true}), api.FindingIMAPBroken, "IMAP")
 }
 
+func TestLaterNestedNamespaceIsReported(t *testing.T) {
+	s := startServer(t, time.Now().AddDate(0, 0, 30))
+	expect(t, "after the setup", s.checkNamespaces(t.Context(), runInfo{}), "", "")
+
+	const main = "etc/dovecot.conf"
+	s.write(main, s.read(main)+"protocol imap {\nnamespace team {\ntype = shared\nprefix = Team/\n}\n}\n")
+	expect(t, "a shared namespace", s.checkNamespaces(t.Context(), runInfo{}), api.FindingNestedNamespace, "team in protocol imap")
+}
+
 func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	if found := s.checkDirectories(t.Context(), runInfo{}); len(found) > 0 {

@@ -13,10 +13,11 @@ import (
 
 // This file detects configuration drift, such as an installer rewriting
 // Dovecot's files, or an admin changing one server but not the other. It has
-// four checks:
+// five checks:
 //
 //   - settingsCheck: does Dovecot still have the settings that "mailraft host
 //     connect" added?
+//   - checkNamespaces: can replication still see all the namespaces?
 //   - checkOutdated: has every program and file picked up the latest upgrade?
 //   - selfTestCheck: does delivery to a temporary mailbox still work?
 //   - comparisonCheck: are the two servers configured alike?
@@ -37,6 +38,7 @@ const (
 	selfTestIntervals      = 24 * 60
 	comparisonIntervals    = 60
 	outdatedFilesIntervals = 10
+	namespaceIntervals     = 10
 	recheckIntervals       = 5
 )
 
@@ -136,6 +138,20 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 
 func (c *settingsCheck) countWaitingLogins(ctx context.Context) int {
 	return c.loadInstance(ctx).CountWaitingLogins()
+}
+
+// checkNamespaces reports a namespace that was added after setup, and that setup
+// would have rejected. Any run after a finding is thorough, so skipping a run
+// never clears one.
+func (w *Watchdog) checkNamespaces(ctx context.Context, info runInfo) []api.Finding {
+	if !info.isThorough() && info.previousRuns%namespaceIntervals != 0 {
+		return nil
+	}
+
+	if err := dovecot.CheckNestedNamespaces(ctx, w.Dovecot); err != nil {
+		return newFinding(api.FindingNestedNamespace, "%s", firstLine(err))
+	}
+	return nil
 }
 
 // checkOutdated reports programs and files that haven't picked up an upgrade.

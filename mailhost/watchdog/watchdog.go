@@ -165,6 +165,7 @@ func (w *Watchdog) listChecks() []*check {
 		newLoginCheck(api.FindingLoginsQueued, settings.countWaitingLogins),
 		newLoginCheck(api.FindingLoginsPaced, w.countPacedClients),
 		newCheck(api.FindingDovecotSettings, settings.run),
+		newSlowCheck(api.FindingNestedNamespace, w.checkNamespaces),
 		newCheck(api.FindingProxyDown, ports.checkProxy),
 		newCheck(api.FindingDovecotPort, ports.checkPassiveDovecot),
 		newCheck(api.FindingUserList, w.checkUserList),

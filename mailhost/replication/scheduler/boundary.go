@@ -74,6 +74,7 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 
 		StaleSubscriptions: r.StaleSubscriptions,
 		WipedMailboxes:     r.WipedMailboxes,
+		NeedsRestart:       r.NeedsRestart,
 	}
 	// Compared lists the mailboxes that were found identical on both servers,
 	// and when, so that a switchover needn't resubmit their older mail. The

@@ -8,24 +8,34 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hosttest"
 	"mailraft/mailhost/replication"
 )
 
-func TestReloadOnlyChangesWhetherIndexesAreReliedOn(t *testing.T) {
+func TestReloadDropsUnsafeShortcutsOrAsksForARestart(t *testing.T) {
 	const listIndex, noListIndex = "mailbox_list_index = yes\n", "mailbox_list_index = no\n"
+	const sharing = "namespace shared {\n  prefix = shared/%%u/\n  type = shared\n}\n"
 
 	for name, c := range map[string]struct {
 		settings                       string
 		isLoaded, wantPolls, wantTrust bool
+		wantRestart, wantUnknownNaming bool
 	}{
 		"the list index is turned off": {settings: noListIndex, isLoaded: true, wantPolls: true},
 		"the edit isn't loaded":        {settings: noListIndex},
 		"dirty syncs are allowed":      {settings: listIndex + "maildir_very_dirty_syncs = yes\n", isLoaded: true, wantTrust: true},
 		"a new certificate":            {settings: listIndex, isLoaded: true},
+		"sharing is turned on":         {settings: listIndex + sharing, isLoaded: true, wantRestart: true},
+		"the naming changes":           {settings: listIndex, isLoaded: true, wantRestart: true, wantUnknownNaming: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := hosttest.New(t, hosttest.BaseSite)
+			original, err := dovecot.ReadLayout(t.Context(), doveadm.Server{})
+			h.Must(err)
+			if c.wantUnknownNaming {
+				original.Naming.Delimiters += "-"
+			}
 			h.Outputs["doveconf -aP"] = strings.ReplaceAll(h.Outputs["doveconf -aP"], listIndex, c.settings)
 
 			testWatchedPair(t, 3, func(p seededPair) {
@@ -38,14 +48,18 @@ func TestReloadOnlyChangesWhetherIndexesAreReliedOn(t *testing.T) {
 				}
 				p.service.plugins = []pluginState{{check: func(context.Context) (doveadm.PluginReport, error) { return report, nil }}}
 
-				// The model's layout differs from the host's in other ways too.
-				want := p.service.Layout
-				want.TrustsIndexes = c.wantTrust
+				p.service.Layout = original
+				want := original
+				want.TrustsIndexes, want.Naming.IsUnknown = c.wantTrust, c.wantUnknownNaming
 				a := p.service.accounts[modelUser]
 				for range 3 {
 					time.Sleep(maxBackoff)
 					lastJob := a.startedAt
-					p.expectNoAlarm(p.runRound())
+					r := p.runRound()
+					p.expectNoAlarm(r)
+					if r.NeedsRestart != c.wantRestart {
+						p.t.Errorf("NeedsRestart = %t, want %t", r.NeedsRestart, c.wantRestart)
+					}
 					if hadJob := a.startedAt.After(lastJob); hadJob != c.wantPolls {
 						p.t.Errorf("the idle mailbox had a job = %t, want %t", hadJob, c.wantPolls)
 					}

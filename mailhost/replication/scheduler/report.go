@@ -49,8 +49,9 @@ type Result struct {
 	// along with FinalPhaseDeadline.
 	Compared []api.ComparedMailbox
 
-	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
-	WipedMailboxes     int // number of existing users who have lost most of their mail on both servers
+	StaleSubscriptions int  // number of mailboxes whose folder subscriptions couldn't be replicated
+	WipedMailboxes     int  // number of existing users who have lost most of their mail on both servers
+	NeedsRestart       bool // Dovecot's layout has changed since the service started
 
 	// Failed lists the enabled mailboxes whose job failed or is too slow. It
 	// can overlap with both Healthy and Exceptions, which say how up to date
@@ -88,6 +89,7 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	// Fill in r.Healthy, r.Exceptions and r.Through.
 	p.classifyMailboxes(&r, passive)
 	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
+	r.NeedsRestart = p.needsRestart
 
 	stats := seedStats{total: len(p.accounts)}
 	loss := p.detectMassLoss(active)

@@ -59,7 +59,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		err = p.checkPlugins(ctx, roles.Source)
 	}
 	if err == nil {
-		p.checkIndexSettings(ctx)
+		p.checkLayout(ctx)
 	}
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}

@@ -54,7 +54,8 @@ type Pair struct {
 	// unsafe, or couldn't be read.
 	forbidsBumpExemptions bool
 
-	layoutLoadedAt time.Time // the local Dovecot's last reload that checkIndexSettings has handled
+	layoutLoadedAt time.Time // the local Dovecot's last reload that checkLayout has handled
+	needsRestart   bool      // that reload changed the layout; guarded by mu
 
 	// Storage plugins (plugins.go).
 	plugins  []pluginState        // by side
