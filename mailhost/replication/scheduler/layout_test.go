@@ -88,7 +88,7 @@ func TestOnlyCopyIsStillReportedWithoutFingerprints(t *testing.T) {
 	a.state, a.err = replication.Denied, errDenied
 
 	p.stopUsingFingerprints()
-	a.checkpoint.Copies[local].Messages = 1
+	a.checkpoint.PushActivation = 1
 	for _, a.isUnlisted = range []bool{false, true} {
 		if got := p.listUnreplicated()[local]; len(got) != 1 {
 			t.Errorf("isUnlisted = %t: the unreplicated mailboxes are %q, want the disabled one", a.isUnlisted, got)

@@ -39,7 +39,7 @@ func (a *account) isOnlyOn(s side, isSurveyed bool) bool {
 	// If a disk isn't mounted, assume that the files are on it.
 	isEmpty := a.checkpoint.Copies[s].IsRecorded && a.checkpoint.Copies[s].Messages == 0
 	hasFiles := a.fingerprints[s] != 0 || a.isUnmounted[s]
-	mayHaveNoMailbox := a.isUnlisted && (isSurveyed || a.checkpoint.Copies[s].Messages == 0)
+	mayHaveNoMailbox := a.isUnlisted && (isSurveyed || a.checkpoint.PushActivation == 0)
 
 	switch {
 	case isEmpty || a.checkpoint.IsRemoved:
