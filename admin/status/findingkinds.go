@@ -149,7 +149,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 	},
 	api.FindingNestedNamespace: {
 		text:  "a Dovecot namespace is hidden from replication",
-		fixes: []fix{advise("Correct it on both servers, then reload the services", "systemctl reload dovecot mailraft-host")},
+		fixes: []fix{advise("Correct it on both servers, then rerun setup on both", "mailraft dovecot setup")},
 	},
 	api.FindingUserReplication: {
 		text: "MariaDB is not replicating, so users and passwords may be stale",

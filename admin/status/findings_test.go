@@ -90,7 +90,7 @@ func TestOutdatedServiceWarnsWithoutImpairingTheStandby(t *testing.T) {
 		b.ReportReplication(command.DatabaseChange{Run: api.RunState{SupportsSwitchover: true, NeedsRestart: needsRestart}})
 
 		status := currentStatus(t, b)
-		if isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "Dovecot's previous settings"); isWarned != needsRestart {
+		if isWarned := strings.Contains(strings.Join(status.Reasons, "\n"), "settings have changed"); isWarned != needsRestart {
 			t.Errorf("with NeedsRestart = %t, got problems %q", needsRestart, status.Reasons)
 		}
 		if _, metrics := fetch(newReporter(b).HealthHandler(), "/metrics"); !hasSeries(metrics, `mailraft_service_status{check="failover"} 1`) {

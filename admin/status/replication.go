@@ -74,8 +74,8 @@ func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 }
 
 func (e *evaluator) reportOutdatedService(d *api.Database) {
-	key := "database " + d.Name + ": the replication service is still using Dovecot's previous settings"
-	e.warnWithKey(key, key, advise("Once both servers have the new settings, restart it on both", "systemctl restart mailraft-host"))
+	key := "database " + d.Name + ": Dovecot's settings have changed since replication started"
+	e.warnWithKey(key, key, advise("Once both servers have the same settings, rerun setup on both", "mailraft dovecot setup"))
 }
 
 func (e *evaluator) reportStaleSubscriptions(d *api.Database, c api.DatabaseCopy) {

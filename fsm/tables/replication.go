@@ -152,7 +152,7 @@ type RunState struct {
 	// While there are any, the Safety Net retains mail as it does in an outage.
 	WipedMailboxes int `cbor:"9,keyasint,omitempty" json:"wiped_mailboxes,omitempty"`
 	// Whether the service must be restarted to pick up a change to the mailbox
-	// server's settings. This doesn't affect failover.
+	// server's settings. This doesn't prevent a failover.
 	NeedsRestart bool `cbor:"10,keyasint,omitempty" json:"needs_restart,omitempty"`
 }
 

@@ -289,12 +289,13 @@ func (w *Watchdog) querySite(ctx context.Context) (Site, error) {
 // causes maps a kind of finding to the kinds that can cause it. A finding is
 // suppressed while any of its causes is present.
 var causes = map[api.FindingKind][]api.FindingKind{
-	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
-	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
-	api.FindingSelfTestFailed: {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
-	api.FindingStateDisk:      {api.FindingDiskUnusable},
-	api.FindingIMAPBroken:     {api.FindingDovecotSettings},
-	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisrouting, api.FindingFirewallMissing},
+	api.FindingPostfixBacklog:  {api.FindingPostfixDown, api.FindingPostfixBypass},
+	api.FindingUserList:        {api.FindingDovecotSettings, api.FindingLookupSlow},
+	api.FindingSelfTestFailed:  {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
+	api.FindingNestedNamespace: {api.FindingDovecotSettings},
+	api.FindingStateDisk:       {api.FindingDiskUnusable},
+	api.FindingIMAPBroken:      {api.FindingDovecotSettings},
+	api.FindingOutdated:        {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisrouting, api.FindingFirewallMissing},
 }
 
 // buildReport combines the latest measurements and confirmed findings. It
