@@ -164,7 +164,7 @@ func (p *playbookSite) play(command string, wants ...string) string {
 func (p *playbookSite) readState(host string) string {
 	return p.runScript(host, `systemctl show --property=Id,InvocationID postfix postfix@- dovecot mariadb redis-server rspamd \
 		mailraft mailraft-host mailraft-haproxy keepalived wg-quick@wg0
-		find /etc /var/lib/mailraft-deploy -type f -exec cksum {} + 2>/dev/null | sort`)
+		find /etc /var/lib/mailraft-deploy -type f ! -name '.mailraft[0-9]*' -exec cksum {} + 2>/dev/null | sort`)
 }
 
 // checkUnchanged fails the test if f changes any of the hosts.
