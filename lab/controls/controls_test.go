@@ -57,7 +57,7 @@ var controls = []control{
 	{build.Edit{File: "mailhost/replication/sync.go", Old: "j.quarantine(ctx, lost)", New: "error(nil)"},
 		[]string{"TestRandomHistoriesKeepTheGuarantees"}, "a loss of the active server reaches the passive one"},
 	{build.Edit{File: "mailhost/replication/sync.go", Old: "case len(found.passiveOnly) > 0 && (isPassiveDamaged || !isPassiveUsed):", New: "case false:"},
-		[]string{"TestRandomHistoriesKeepTheGuarantees"}, "mail that only a damaged passive server has is archived"},
+		[]string{"TestConflictIsNotForgottenBeforeTheReseed"}, "mail that only a damaged passive server has is archived"},
 	{build.Edit{File: "mailhost/replication/verify.go", Old: "j.checkNothingVanished(ctx, before[active], after)", New: "error(nil)"},
 		[]string{"TestFileThatIsLostDuringARoundReturnsToItsFolder"}, "a file that is lost during a push is lost on both servers"},
 	{build.Edit{File: "mailhost/replication/sync.go", Old: "err = j.merge(ctx, f)", New: "err = nil"},
