@@ -91,6 +91,45 @@ func TestExpungeOnThePassiveServerIsOnlyMergedBeforeItIsInSync(t *testing.T) {
 	}
 }
 
+// The message gets the UID under which it was expunged from the old folder, so
+// the sync drops it. The move's tombstone in Expunged would satisfy the guard.
+func TestMergeKeepsMailMovedToARecreatedFolder(t *testing.T) {
+	testSeededPair(t, 2, func(p seededPair) {
+		moved := p.oldestInWork()
+		p.servers[local].act(action{kind: moves, folder: "Work", uid: moved.UID, target: "Sent"})
+		p.runRounds()
+
+		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+		p.servers[local].act(action{kind: moves, folder: "Sent", uid: p.listFolders(local, "Sent")[0].UID, target: "Work"})
+		p.activate()
+		p.saveTo("INBOX")
+
+		p.expectNoAlarm(p.runRounds())
+		if got := countVisible(p.list(peer), int(moved.Letter)); got != 1 {
+			t.Errorf("the user has %d copies of the moved message: %v", got, p.list(peer))
+		}
+	})
+}
+
+func TestMergeDoesNotRestoreMailExpungedAfterAnUnverifiedPush(t *testing.T) {
+	testSeededPair(t, 1, func(p seededPair) {
+		p.saveTo("INBOX")
+		p.runRounds()
+		spam := p.saveTo("INBOX")
+		p.saveTo("Work")
+		p.killSyncAtFolder("Work")
+		p.expect(peer, "INBOX", 2)
+
+		p.activate()
+		p.mustChange(peer, mailbox.Client.Expunge, mailbox.InFolders("INBOX").All())
+		p.runRounds()
+		p.expect(peer, "Work", 2)
+		if countVisible(p.list(peer), spam) > 0 {
+			t.Errorf("the expunged message is back: %v", p.list(peer))
+		}
+	})
+}
+
 // A cron job moves mail with doveadm, which leaves no marker, and the server
 // fails when the push has only replicated the removal.
 func TestHalfPushedDoveadmMoveSurvivesFailover(t *testing.T) {
