@@ -127,7 +127,7 @@ const selectInbox = `exec 3<>/dev/tcp/127.0.0.1/143 &&
 // startFrontend follows docs/standalone/frontend.md to set up a frontend on a
 // member's machine.
 func (a *administrator) startFrontend(host string) {
-	p := page.Read(a.t, "standalone/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465",
+	p := page.Read(a.t, "standalone/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525",
 		"10.0.0.11:25", "127.0.0.1:2526", "10.0.0.11", "127.0.0.1", "10.0.0.5", "127.0.0.1")
 
 	listener, _, _ := strings.Cut(p.Block("proxy-from"), "[http]") // the member already listens on loopback
@@ -135,7 +135,10 @@ func (a *administrator) startFrontend(host string) {
 	a.typeCommand(host, "mailraft config check && systemctl restart mailraft")
 	a.awaitHealthy()
 
-	debianHosts(a.t, p.Block("[[listener]]"), "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
+	// The member doesn't listen on port 465, so that listener would never be ready.
+	config := p.Block("[[listener]]")
+	config = config[:strings.LastIndex(config, "[[listener]]")]
+	debianHosts(a.t, config, "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
 	a.runBlock(host, p.Block("systemctl enable"))
 	retry(a.t, func() error {
 		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", probeFrontend)
