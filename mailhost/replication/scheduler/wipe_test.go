@@ -208,6 +208,9 @@ func TestDeletionsAreNotReportedAsAWipe(t *testing.T) {
 				if c.Name == "" && !c.IsHook && c.Args[1] == "*" {
 					return []byte("bob\n"), nil
 				}
+				if c.User == "bob" { // the model has only one mailbox, and can't run two jobs at once
+					return nil, errBroken
+				}
 				return nil, nil
 			})
 			p.wipeBoth()
