@@ -164,18 +164,37 @@ func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
 }
 
 // The other server remembers that the message was expunged from UID 1 of the
-// old folder, which has since been replaced.
+// old folder, which has since been replaced. With mdbox, the sync then drops the
+// message, and the service restores it to the inbox.
 func TestDovecotSyncMergesAMessageThatReturnsToAReplacedFolder(t *testing.T) {
 	t.Parallel()
-	a, b := startSyncPair(t, dovecotSite{})
-	a.createFolder(expunged)
-	a.save("Work", 1, firstDelivery, "\ntext\n")
-	a.mustSync(b)
-	a.imap("SELECT Work", "MOVE 1 INBOX")
-	a.mustSync(b)
-	b.save("INBOX", 2, firstDelivery, "\ntext\n")
-	b.imap("SELECT INBOX")
-	a.imap("DELETE Work", "CREATE Work", "SELECT INBOX", "MOVE 1 Work")
-	a.mustSync(b)
-	a.expectVisible("1 Work", "2 INBOX")
+	for _, format := range []string{"maildir", "mdbox"} {
+		for _, role := range []string{"active", "passive"} {
+			t.Run(format+"/replaced on the "+role+" server", func(t *testing.T) {
+				t.Parallel()
+				a, b := startSyncPair(t, dovecotSite{format: format})
+				a.createFolder(expunged)
+				a.save("Work", 1, firstDelivery, "\ntext\n")
+				a.mustSync(b)
+				a.imap("SELECT Work", "MOVE 1 INBOX")
+				a.mustSync(b)
+
+				replacer, other := a, b
+				if role == "passive" {
+					replacer, other = b, a
+				}
+				other.save("INBOX", 2, firstDelivery, "\ntext\n")
+				other.imap("SELECT INBOX")
+				replacer.imap("DELETE Work", "CREATE Work", "SELECT INBOX", "MOVE 1 Work")
+				a.mustSync(b)
+
+				want := []string{"1 Work", "2 INBOX"}
+				if format == "mdbox" {
+					want[0] = "1 INBOX"
+				}
+				a.expectVisible(want...)
+				b.expectVisible(want...)
+			})
+		}
+	}
 }
