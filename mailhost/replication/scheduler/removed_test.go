@@ -237,6 +237,21 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 	}
 }
 
+// Only fingerprints reveal that two names share a mailbox through a link, and
+// they can be discarded while a job is running.
+func TestMailboxCountsAsSharedOnceFingerprintsAreDiscarded(t *testing.T) {
+	kim := &account{}
+	p := &Pair{usesFingerprints: true, accounts: map[string]*account{"kim": kim}}
+	if p.isUsedByOtherAccount(kim, peer) {
+		t.Error("the only account's mailbox counts as shared")
+	}
+
+	p.stopUsingFingerprints()
+	if !p.isUsedByOtherAccount(kim, peer) {
+		t.Error("the mailbox could be archived without checking for links")
+	}
+}
+
 func TestNewOwnerIsNotSyncedUntilTheOldMailboxIsArchived(t *testing.T) {
 	for activation, want := range map[uint64][]string{1: {"kim"}, 3: nil} { // after a failover, it may have the new owner's mail
 		synctest.Test(t, func(t *testing.T) {
