@@ -415,7 +415,7 @@ func (s *installedSite) tidyInbox(host, tag string) {
 	s.t.Helper()
 	err := s.runAsAnna(host, func(c *mailuser.Session) error {
 		inbox, err := readUIDs(c, "INBOX")
-		err = errors.Join(err, c.Create(tag, nil).Wait())
+		err = errors.Join(err, c.CreateFolder(tag))
 		unmoved := c.MoveTo(tag, inbox[tag+"-moved"][0], inbox[tag+"-deleted"][0])
 
 		folder, unread := readUIDs(c, tag)

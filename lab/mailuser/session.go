@@ -70,10 +70,21 @@ func (s *Session) CloseAfter(timeout time.Duration) *time.Timer {
 	return time.AfterFunc(timeout, func() { s.Close() })
 }
 
+// CreateFolder creates a folder, and succeeds if it already exists. Dovecot also
+// reports that for a new Maildir folder, if a replication job opens it while
+// it's being created.
+func (s *Session) CreateFolder(name string) error {
+	err := s.Create(name, nil).Wait()
+	if reply := (*imap.Error)(nil); errors.As(err, &reply) && reply.Code == imap.ResponseCodeAlreadyExists {
+		return nil
+	}
+	return err
+}
+
 // EnsureFolder creates the named folder on demand, as a mail client would. It
 // returns name for convenience.
 func (s *Session) EnsureFolder(name string) string {
-	_ = s.Create(name, nil).Wait() // may already exist; any other problem will fail the next command
+	_ = s.CreateFolder(name) // a problem will also fail the next command
 	return name
 }
 
