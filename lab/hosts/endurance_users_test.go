@@ -56,7 +56,7 @@ type trackedMessage struct {
 	number     int // appears in the Message-ID
 	user       *user
 	body       [sha256.Size]byte
-	attempts   int  // attempts that reached the final dot; the sender retries if a power failure loses the 250 reply
+	attempts   int  // attempts that may have been stored; the sender or Postfix retries if the 250 reply is lost
 	isAccepted bool // by Postfix
 	isReserved bool // set aside for fault injection, so the user leaves it alone
 	firstSeen  time.Time
@@ -72,9 +72,10 @@ type users struct {
 	messageEvery time.Duration // across all users
 	changeEvery  time.Duration // per user
 
-	mu       sync.Mutex
-	messages []*trackedMessage // indexed by number
-	history  mailuser.History  // forbids UIDVALIDITY changes, which would make mbsync fail
+	mu           sync.Mutex
+	messages     []*trackedMessage // indexed by number
+	history      mailuser.History  // forbids UIDVALIDITY changes, which would make mbsync fail
+	isRestarting bool              // see duringRestart
 }
 
 type user struct {
@@ -177,6 +178,15 @@ func (s *users) update(f func()) {
 	f()
 }
 
+// duringRestart calls f, which restarts Postfix or Dovecot while Postfix delivers
+// directly to Dovecot. Mail that's sent meanwhile may arrive twice, because it has
+// no stamp that would identify a second delivery.
+func (s *users) duringRestart(f func()) {
+	s.update(func() { s.isRestarting = true })
+	defer s.update(func() { s.isRestarting = false })
+	f()
+}
+
 // send sends u a new message. Like a real MTA, it tries the other MX after a failure.
 func (s *users) send(u *user) {
 	l, text := s.newMessage(u, unchanged)
@@ -212,7 +222,12 @@ func (s *users) sendTo(host string, l *trackedMessage, text []byte) error {
 	if _, err := data.Write(text); err != nil {
 		return err
 	}
-	s.update(func() { l.attempts++ })
+	s.update(func() {
+		l.attempts++
+		if s.isRestarting {
+			l.attempts++
+		}
+	})
 	if err := data.Close(); err != nil {
 		return err
 	}

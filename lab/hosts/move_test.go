@@ -221,7 +221,7 @@ func (m *movingSite) addMailraft() {
 	m.runBlock(oldHost, install[2])
 	m.token = m.lastToken
 	m.runBlock(oldHost, install[3])
-	m.runBlock(oldHost, install[4])
+	m.users.duringRestart(func() { m.runBlock(oldHost, install[4]) })
 	m.publish(newHost)
 
 	if !strings.Contains(m.follow("host compare"), "different versions") {
@@ -327,7 +327,9 @@ func (m *movingSite) removeMailraft() {
 		m.t.Error("the error doesn't mention the disabled account")
 	}
 	m.follow("copy remove")
-	_, deleteFolder, _ := strings.Cut(m.follow("host disconnect"), "To remove the deleted-mail folders: ")
+	var out string
+	m.users.duringRestart(func() { out = m.follow("host disconnect") })
+	_, deleteFolder, _ := strings.Cut(out, "To remove the deleted-mail folders: ")
 	deleteFolder, _, _ = strings.Cut(deleteFolder, "\n")
 
 	for _, host := range allHosts {
