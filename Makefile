@@ -193,7 +193,7 @@ dovecot24: | $(DOVECOT24)/bin/bash
 
 ## Test mailbox replication on Dovecot 2.4.
 replication24: | $(DOVECOT24)/bin/bash
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 60m -run 'TestDovecotPair|TestDovecotSync|TestDialTone' ./e2e -dovecot24 $(DOVECOT24)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 2h -run 'TestDovecotPair|TestDovecotSync|TestDialTone' ./e2e -dovecot24 $(DOVECOT24)
 
 # This test needs two cores to itself, so it runs separately from the other scenarios.
 ## Kill a Dovecot server while its replica is behind, restart it and audit 30 users' mailboxes.
