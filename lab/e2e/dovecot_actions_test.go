@@ -392,7 +392,7 @@ func (u *routineUser) createFolder() error {
 	}
 
 	u.folders = append(u.folders, name)
-	return u.do("CREATE "+name, func() error { return u.session.CreateFolder(name) })
+	return u.do("CREATE "+name, func() error { return u.session.Create(name, nil).Wait() })
 }
 
 func (u *routineUser) renameFolder() error {

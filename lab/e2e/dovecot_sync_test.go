@@ -552,8 +552,7 @@ func (d syncPeer) runIMAP(user string, commands ...string) {
 		for err == nil && !strings.HasPrefix(line, "x ") {
 			line, err = c.ReadLine()
 		}
-		isCreated := strings.HasPrefix(command, "CREATE ") && strings.HasPrefix(line, "x NO [ALREADYEXISTS]") // see mailuser.Session.CreateFolder
-		if !strings.HasPrefix(line, "x OK") && !isCreated {
+		if !strings.HasPrefix(line, "x OK") {
 			d.t.Fatalf("%s: %s %v", command, line, err)
 		}
 	}
