@@ -178,9 +178,10 @@ func (s *users) update(f func()) {
 	f()
 }
 
-// duringRestart calls f, which restarts Postfix or Dovecot while Postfix delivers
-// directly to Dovecot. Mail that's sent meanwhile may arrive twice, because it has
-// no stamp that would identify a second delivery.
+// duringRestart calls f, which at some point restarts Postfix or Dovecot while
+// Postfix delivers directly to Dovecot. A message that's in transit then may
+// arrive twice, because it has no stamp. We can't tell which one that is, so the
+// caller must check countDuplicates.
 func (s *users) duringRestart(f func()) {
 	s.update(func() { s.isRestarting = true })
 	defer s.update(func() { s.isRestarting = false })
@@ -562,6 +563,16 @@ func (s *users) count() (accepted, changes int) {
 		}
 	}
 	return accepted, changes
+}
+
+// countDuplicates returns how many surplus copies the users have.
+func (s *users) countDuplicates() (n int) {
+	for _, u := range s.all {
+		for _, places := range s.read(u, mailuser.ReadOptions{}).Locate() {
+			n += len(places) - 1
+		}
+	}
+	return n
 }
 
 // countChanges returns how many changes Dovecot confirmed in the minute before

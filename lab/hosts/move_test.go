@@ -363,6 +363,9 @@ func (m *movingSite) transferQueue() {
 func (m *movingSite) auditNewServer() {
 	m.await("Postfix has no mail", newHost, `postqueue -f && test -z "$(postqueue -j)"`)
 	m.users.auditEverything()
+	if n := m.users.countDuplicates(); n > 2 {
+		m.t.Errorf("%d messages arrived twice, want at most one each for connecting and disconnecting", n)
+	}
 	m.checkOldFeatures(newHost)
 	m.changeUsers("delete from disabled")
 	m.awaitCount(newHost, "former@example.org", "INBOX", 1)
