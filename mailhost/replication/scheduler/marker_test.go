@@ -1,11 +1,16 @@
 package scheduler
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
@@ -91,24 +96,59 @@ func TestExpungeOnThePassiveServerIsOnlyMergedBeforeItIsInSync(t *testing.T) {
 	}
 }
 
-// The message gets the UID under which it was expunged from the old folder, so
-// the sync drops it. The move's tombstone in Expunged would satisfy the guard.
 func TestMergeKeepsMailMovedToARecreatedFolder(t *testing.T) {
 	testSeededPair(t, 2, func(p seededPair) {
-		moved := p.oldestInWork()
-		p.servers[local].act(action{kind: moves, folder: "Work", uid: moved.UID, target: "Sent"})
-		p.runRounds()
-
-		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
-		p.servers[local].act(action{kind: moves, folder: "Sent", uid: p.listFolders(local, "Sent")[0].UID, target: "Work"})
-		p.activate()
-		p.saveTo("INBOX")
+		log := p.captureWarnings()
+		moved := p.failOverAfterMoveToRecreatedFolder()
 
 		p.expectNoAlarm(p.runRounds())
-		if got := countVisible(p.list(peer), int(moved.Letter)); got != 1 {
+		if got := countVisible(p.list(peer), moved); got != 1 {
 			t.Errorf("the user has %d copies of the moved message: %v", got, p.list(peer))
 		}
+		if log.Len() > 0 {
+			t.Errorf("unexpected warnings:\n%s", log)
+		}
 	})
+}
+
+func TestMergeOfARecreatedFolderWarnsIfCheckpointsAreLost(t *testing.T) {
+	testSeededPair(t, 2, func(p seededPair) {
+		log := p.captureWarnings()
+		moved := p.failOverAfterMoveToRecreatedFolder()
+		p.files.Clear()
+		p.restartService()
+
+		p.runRounds()
+		if !slices.ContainsFunc(p.list(peer), func(m listedMessage) bool { return int(m.Letter) == moved }) {
+			t.Errorf("the moved message isn't even in Expunged: %v", p.list(peer))
+		}
+		if got := log.String(); !strings.Contains(got, "restore them from Expunged") || !strings.Contains(got, "folder=Work") {
+			t.Errorf("no warning about the folder Work:\n%s", got)
+		}
+	})
+}
+
+// failOverAfterMoveToRecreatedFolder returns the letter that was moved. It gets
+// the UID under which it was expunged from the old folder, so the sync drops it.
+// The move's tombstone in Expunged would satisfy the guard.
+func (p seededPair) failOverAfterMoveToRecreatedFolder() int {
+	moved := p.oldestInWork()
+	p.servers[local].act(action{kind: moves, folder: "Work", uid: moved.UID, target: "Sent"})
+	p.runRounds()
+
+	p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+	p.servers[local].act(action{kind: moves, folder: "Sent", uid: p.listFolders(local, "Sent")[0].UID, target: "Work"})
+	p.activate()
+	p.saveTo("INBOX")
+	return int(moved.Letter)
+}
+
+// captureWarnings restarts the service, and returns a buffer that collects its warnings.
+func (p seededPair) captureWarnings() *bytes.Buffer {
+	log := new(bytes.Buffer)
+	p.logger = hclog.New(&hclog.LoggerOptions{Level: hclog.Warn, Output: log})
+	p.restartService()
+	return log
 }
 
 func TestMergeDoesNotRestoreMailExpungedAfterAnUnverifiedPush(t *testing.T) {
