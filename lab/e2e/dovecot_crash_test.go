@@ -198,3 +198,25 @@ func TestDovecotSyncMergesAMessageThatReturnsToAReplacedFolder(t *testing.T) {
 		}
 	}
 }
+
+// The last sync runs on the other server, which has no checkpoint. Depending on
+// Dovecot's version, either doveadm or the service unites the folders.
+func TestDovecotSyncWarnsOfAReplacedFolderWithoutACheckpoint(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
+	a.createFolder(expunged)
+	a.save("Work", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+	a.imap("SELECT Work", "MOVE 1 INBOX")
+	a.mustSync(b)
+
+	b.imap("SELECT INBOX")
+	a.imap("DELETE Work", "CREATE Work", "SELECT INBOX", "MOVE 1 Work")
+	out, err := b.sync(a, "")
+	if err != nil || !strings.Contains(out, "restore any missing mail") || !strings.Contains(out, "folder=Work") {
+		t.Errorf("got error %v, want success and a warning about the folder Work:\n%s", err, out)
+	}
+	if found := b.doveadm("", "search", "-u", "ann", "all"); found == "" {
+		t.Error("the message isn't even in Expunged")
+	}
+}

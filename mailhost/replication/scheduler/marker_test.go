@@ -122,7 +122,7 @@ func TestMergeOfARecreatedFolderWarnsIfCheckpointsAreLost(t *testing.T) {
 		if !slices.ContainsFunc(p.list(peer), func(m listedMessage) bool { return int(m.Letter) == moved }) {
 			t.Errorf("the moved message isn't even in Expunged: %v", p.list(peer))
 		}
-		if got := log.String(); !strings.Contains(got, "restore them from Expunged") || !strings.Contains(got, "folder=Work") {
+		if got := log.String(); !strings.Contains(got, "restore any missing mail") || !strings.Contains(got, "folder=Work") {
 			t.Errorf("no warning about the folder Work:\n%s", got)
 		}
 	})
