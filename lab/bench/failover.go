@@ -45,7 +45,7 @@ const (
 	idleTime         = 30 * time.Second
 )
 
-// takeoverParams matches the settings used by "mailraft demo".
+// takeoverParams sets the same takeover time as "mailraft demo".
 var takeoverParams = map[string]string{"shadow-resubmit-time-span": "5s"}
 
 // measureFailover starts a new cluster, and records its idle resource usage and

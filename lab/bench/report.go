@@ -216,8 +216,8 @@ Relative performance varies widely between machines, so run ´make bench´ on yo
 %s.
 
 The system under test, either three members or one Postfix instance, shares the CPUs and a single disk with the load ` +
-		`generator. Both use their default settings, except that Postfix has ´in_flow_delay´ disabled and ´tls_preempt_cipherlist´ ` +
-		`enabled.
+		`generator. Both use their default settings, except that per-client limits are lifted. Postfix also has 120 processes, no ` +
+		`size limits or DNS lookups, ´in_flow_delay´ disabled and ´tls_preempt_cipherlist´ enabled.
 
 The two systems run alternately for %d rounds, and the tables show the medians. Unless noted otherwise, a ratio is mailraft's ` +
 		`result divided by Postfix's. It is the median of the per-round ratios, so it can differ from the ratio of the medians.
