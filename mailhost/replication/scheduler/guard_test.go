@@ -318,6 +318,26 @@ func TestGuardDoesNotTakeACorruptLedgerForProofOfDeletion(t *testing.T) {
 	})
 }
 
+func TestLedgerIsLimitedInSizeAndAge(t *testing.T) {
+	testSeededPair(t, 2, func(p seededPair) {
+		entries := map[string]int64{}
+		for i := range 20_100 {
+			entries[fmt.Sprint("deleted", i)] = time.Now().Unix()
+		}
+		if err := statedir.Store(p.history, ledgerFile, entries); err != nil {
+			t.Fatal(err)
+		}
+
+		for _, step := range []struct{ days, want int }{{29, 20_000}, {2, 0}} {
+			time.Sleep(time.Duration(step.days) * day)
+			p.expectNoAlarm(p.runRounds())
+			if l := statedir.Load[map[string]int64](p.history, ledgerFile); len(l) != step.want {
+				t.Errorf("after another %d days, the ledger has %d entries, want %d", step.days, len(l), step.want)
+			}
+		}
+	})
+}
+
 func TestDisabledAccountsLedgerKeepsOnlyWhatItsTombstonesNeed(t *testing.T) {
 	testSeededPair(t, 20, func(p seededPair) {
 		for _, days := range []time.Duration{10, 2} {
