@@ -55,13 +55,14 @@ var hostNames = []string{"mbx1", "mbx2", "witness"}
 
 // resource is a metric that's checked for leaks.
 type resource struct {
-	title   string
-	source  string // key in the output of hosts/testdata/sample.sh
-	unit    float64
-	slack   float64 // absolute growth to tolerate as noise in small values, in units
-	warmUp  float64 // extra slack for runs shorter than minWarmRun
-	limit   string  // note on what bounds its growth, if that takes over 15 minutes
-	mayGrow bool    // exempt from the check, because it can't level off within a run
+	title     string
+	source    string // key in the output of hosts/testdata/sample.sh
+	unit      float64
+	slack     float64 // absolute growth to tolerate as noise in small values, in units
+	warmUp    float64 // extra slack for runs shorter than minWarmRun
+	perChange float64 // extra slack for each change that the users made during the run
+	limit     string  // note on what bounds its growth, if that takes over 15 minutes
+	mayGrow   bool    // exempt from the check, because it can't level off within a run
 }
 
 const megabyte = 1e6
@@ -84,7 +85,10 @@ var resources = []resource{
 	{title: "Size of tracking/ (MB)", source: "tracking", unit: megabyte, mayGrow: true, limit: "Records are deleted a day at a time"},
 	{title: "Replication service memory (MB)", source: "service_memory", unit: megabyte},
 	{title: "Replication service open files", source: "service_files", unit: 1, slack: 2},
-	{title: "Replication service state (KB)", source: "service_records", unit: 1e3},
+	// A quarter of the changes are deletions, and each adds about 65 bytes to the
+	// ledger. Up to half of the run passes between the samples that we compare.
+	{title: "Replication service state (KB)", source: "service_records", unit: 1e3, perChange: 0.008,
+		limit: "The IDs of deleted messages are retained for 30 days"},
 	{title: "Total processes", source: "processes", unit: 1},
 	{title: "Messages in the Postfix queue", source: "postfix_queue", unit: 1, slack: 2},
 }
@@ -159,6 +163,7 @@ func ReportEndurance(root string, out io.Writer) error {
 // with mayGrow set are exempt.
 func (c *EnduranceRun) checkGrowth() (err error) {
 	for _, r := range resources {
+		r.slack += r.perChange * float64(c.Changes)
 		if c.Time < minWarmRun {
 			r.slack += r.warmUp
 		}
@@ -207,10 +212,11 @@ During the run, %d users received %d [realistic messages](benchmarks.md#end-to-e
 `
 
 const enduranceGrowth = `
-The times for planned switchovers include up to 15 seconds during which users can keep working.
+The times for planned switchovers include a first sync of up to 15 seconds, during which users can keep working.
 
 Throughout the run, one inbox was shared with another user, and one mailbox was deliberately left unable to replicate. That ` +
-	`mailbox prevented an automatic switchover during the reboot, so users had to wait for the server to come back up.
+	`mailbox prevented an automatic switchover during the reboot, so users had to wait for the server to come back up. The ` +
+	`hosts are containers, so expect a real server's reboot to take much longer.
 
 The test also injected these faults:
 
@@ -228,6 +234,8 @@ The test fails if a resource's median in the last quarter of the run is more tha
 
 - 1 MB each for message content and state, and 2 MB for the Raft log.
 - 2 open files for the replication service, and 2 messages for the Postfix queue.
+- 8 bytes of replication service state per user change, because the service ` +
+	`[records deleted messages](../operations/privacy.md#deleted-mail-on-dovecot-servers).
 - 32 MB of memory for each member (the mailraft process on each host), because it is still warming up after half an hour. ` +
 	`This allowance doesn't apply with ~ENDURANCETIME=2h~ or longer.
 

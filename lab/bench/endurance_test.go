@@ -67,6 +67,20 @@ func TestRaftLogFileMayDoubleOnlyOnce(t *testing.T) {
 	}
 }
 
+func TestServiceStateMayOnlyGrowWithUserChanges(t *testing.T) {
+	for changes, wantsError := range map[int]bool{7000: false, 700: true} {
+		c := runWithCurve(func(int) int { return 100 })
+		c.Changes = changes
+		for _, s := range c.Samples {
+			s.Values["service_records"] = 150e3 + 2e3*s.At.Minutes()
+		}
+
+		if err := c.checkGrowth(); (err != nil) != wantsError {
+			t.Errorf("2 KB a minute with %d changes: %v", changes, err)
+		}
+	}
+}
+
 func TestAServiceWithoutSamplesFailsTheRun(t *testing.T) {
 	c := runWithCurve(func(int) int { return 100 })
 	for _, s := range c.Samples {
