@@ -85,7 +85,7 @@ var resources = []resource{
 	{title: "Size of tracking/ (MB)", source: "tracking", unit: megabyte, mayGrow: true, limit: "Records are deleted a day at a time"},
 	{title: "Replication service memory (MB)", source: "service_memory", unit: megabyte},
 	{title: "Replication service open files", source: "service_files", unit: 1, slack: 2},
-	// A quarter of the changes are deletions, and each adds about 65 bytes to the
+	// A quarter of the changes are deletions, and each adds about 60 bytes to the
 	// ledger. Up to half of the run passes between the samples that we compare.
 	{title: "Replication service state (KB)", source: "service_records", unit: 1e3, perChange: 0.008,
 		limit: "The IDs of deleted messages are retained for 30 days"},
