@@ -145,13 +145,23 @@ func TestGuessesDoNotDelayOtherLogins(t *testing.T) {
 		if _, err := f.Authenticate(t.Context(), Login{Name: "anna", Password: "one", Known: true}); err != nil {
 			t.Errorf("anna cannot log in from a known address: %v", err)
 		}
+		var loggedIn atomic.Bool
 		go func() {
 			_, err := f.Authenticate(t.Context(), Login{Name: "anna", Password: "one", Network: netip.MustParsePrefix("198.51.100.0/24")})
-			if n := guessed.Load(); err != nil || n > 2 {
-				t.Errorf("anna logged in from a new address after %d guesses, want at most 2; error %v", n, err)
-			}
+			loggedIn.Store(err == nil)
 		}()
 		synctest.Wait()
+
+		// Free one slot and take it back right after anna, so that no guess runs
+		// while we count.
+		go func() { _ = f.hashSlots.Acquire(t.Context(), 1) }()
+		synctest.Wait()
+		f.hashSlots.Release(1)
+		synctest.Wait()
+		if n := guessed.Load(); !loggedIn.Load() || n != 1 {
+			t.Errorf("after %d guesses, anna's login from a new address succeeded: %t; want true after 1", n, loggedIn.Load())
+		}
+
 		f.hashSlots.Release(1)
 		synctest.Wait()
 		if n := guessed.Load(); n != guesses || len(f.networkLocks) != 0 {
