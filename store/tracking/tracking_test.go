@@ -225,31 +225,43 @@ func TestRecordsAndPositionSurviveACrashTogether(t *testing.T) {
 }
 
 func TestFullDiskDoesNotBlockCallerOrClose(t *testing.T) {
-	var full atomic.Bool
-	var attempts atomic.Int64
-	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if !full.Load() || op.Kind != errorfs.OpFileWrite {
-			return nil
+	synctest.Test(t, func(t *testing.T) {
+		var full atomic.Bool
+		var attempts atomic.Int64
+		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if !full.Load() || op.Kind != errorfs.OpFileWrite {
+				return nil
+			}
+			if attempts.Add(1) == 100 {
+				time.Sleep(time.Hour) // a tight retry loop would stop the virtual clock
+			}
+			return syscall.ENOSPC
+		}))
+		s := mustOpen(t, fs)
+		full.Store(true)
+		body := make([]byte, 1<<20)
+		var err error
+		for i := 0; err == nil && i < 200; i++ {
+			err = s.Write([]Record{{ID: mail.NewID(monday, uint64(i), 0), Body: body}}, nil)
 		}
-		attempts.Add(1)
-		return syscall.ENOSPC
-	}))
-	s := mustOpen(t, fs)
-	full.Store(true)
-	body := make([]byte, 1<<20)
-	var err error
-	for i := 0; err == nil && i < 200; i++ {
-		err = s.Write([]Record{{ID: mail.NewID(monday, uint64(i), 0), Body: body}}, nil)
-	}
-	if err == nil {
-		t.Error("Write buffered 200 MB of records without an error")
-	}
-	if err := s.Close(); err == nil {
-		t.Error("Close didn't report the lost records")
-	}
-	if n := attempts.Load(); n > 10 {
-		t.Errorf("%d attempts to write to a full disk, want a pause after each", n)
-	}
+		if err == nil {
+			t.Error("Write buffered 200 MB of records without an error")
+		}
+
+		time.Sleep(150 * time.Second)
+		if n := attempts.Load(); n != 3 {
+			t.Errorf("%d attempts to write to a full disk in 2.5 minutes, want one a minute", n)
+		}
+
+		attempts.Store(100) // skip the sleep above, since Pebble may retry quickly during Close
+		start := time.Now()
+		if err := s.Close(); err == nil {
+			t.Error("Close didn't report the lost records")
+		}
+		if time.Since(start) > flushTimeout {
+			t.Error("Close waited for the next retry")
+		}
+	})
 }
 
 func TestTrim(t *testing.T) {
