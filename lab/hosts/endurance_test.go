@@ -10,6 +10,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,6 +28,12 @@ func TestEndurance(t *testing.T) {
 	length, err := time.ParseDuration(os.Getenv("ENDURANCETIME"))
 	if err != nil {
 		t.Skip(`run "make endurance"`)
+	}
+	// The clients' errors are ignored until the final audit, so check for them now.
+	for _, client := range []string{"mbsync", "mpop"} {
+		if _, err := exec.LookPath(client); err != nil {
+			t.Fatalf(`%v; ".ci/run TestEndurance" installs the mail clients and runs this test`, err)
+		}
 	}
 	packages := runOnHosts(t, 3, "quick")
 	if packages == "" {
