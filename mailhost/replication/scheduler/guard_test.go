@@ -320,8 +320,8 @@ func TestGuardDoesNotTakeACorruptLedgerForProofOfDeletion(t *testing.T) {
 
 func TestLedgerIsLimitedInSizeAndAge(t *testing.T) {
 	testSeededPair(t, 2, func(p seededPair) {
-		entries := map[string]int64{}
-		for i := range 20_100 {
+		entries := map[string]int64{"ancient": time.Now().Add(-time.Hour).Unix()}
+		for i := range 20_000 {
 			entries[fmt.Sprint("deleted", i)] = time.Now().Unix()
 		}
 		if err := statedir.Store(p.history, ledgerFile, entries); err != nil {
@@ -331,8 +331,12 @@ func TestLedgerIsLimitedInSizeAndAge(t *testing.T) {
 		for _, step := range []struct{ days, want int }{{29, 20_000}, {2, 0}} {
 			time.Sleep(time.Duration(step.days) * day)
 			p.expectNoAlarm(p.runRounds())
-			if l := statedir.Load[map[string]int64](p.history, ledgerFile); len(l) != step.want {
+			l := statedir.Load[map[string]int64](p.history, ledgerFile)
+			if len(l) != step.want {
 				t.Errorf("after another %d days, the ledger has %d entries, want %d", step.days, len(l), step.want)
+			}
+			if l["ancient"] != 0 {
+				t.Errorf("after another %d days, the ledger still has its oldest entry", step.days)
 			}
 		}
 	})
