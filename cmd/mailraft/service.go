@@ -161,8 +161,11 @@ func (s *session) prepareDataDir(dir string) error {
 
 	uid, err1 := strconv.Atoi(u.Uid)
 	gid, err2 := strconv.Atoi(u.Gid)
-	if err := errors.Join(err1, err2, makeParents(dir), os.MkdirAll(dir, 0o700), os.Chown(dir, uid, gid)); err != nil {
+	if err := errors.Join(err1, err2, makeParents(dir), os.MkdirAll(dir, 0o700)); err != nil {
 		return fmt.Errorf("create data directory: %w", err)
+	}
+	if err := files.ChownDir(dir, uid, gid); err != nil {
+		return fmt.Errorf(`%w; check where %s leads, then run "chown %s: %[2]s"`, err, dir, u.Username)
 	}
 
 	writable, err := program.Run(s.ctx, "" /* input */, "systemctl", "show", "--property=ReadWritePaths", "--value", config.ServiceName)

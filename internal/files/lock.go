@@ -8,6 +8,7 @@ import (
 	"os/user"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
 )
 
@@ -63,6 +64,29 @@ func MakeDir(dir string) error {
 		return newWrongOwnerError(dir, owner)
 	}
 	return nil
+}
+
+// ChownDir makes uid and gid the owners of dir, unless uid already owns it. It
+// fails rather than follow a symlink out of a directory that belongs to anyone
+// but the caller or root, because that account may have planted it.
+func ChownDir(dir string, uid, gid int) error {
+	dir, err := filepath.Abs(dir)
+	if err != nil || ownerOf(dir) == uid {
+		return err
+	}
+
+	top := dir
+	for parent := dir; parent != "/"; parent = filepath.Dir(parent) {
+		if owner := ownerOf(parent); owner != rootUID && owner != os.Geteuid() {
+			top = parent
+		}
+	}
+	root, err := os.OpenRoot(top)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return root.Chown("."+strings.TrimPrefix(dir, top), uid, gid)
 }
 
 func newWrongOwnerError(dir string, owner int) error {

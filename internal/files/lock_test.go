@@ -69,3 +69,22 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 		t.Errorf("got error %v with a link to a file owned by root, want ErrWrongOwner", err)
 	}
 }
+
+func TestChownDirOnlyFollowsRootsSymlinks(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("requires root")
+	}
+	const service = 65534
+	base := t.TempDir()
+	t.Chdir(base)
+	if err := errors.Join(os.Mkdir("etc", 0o755), os.Mkdir("disk", 0o755), os.MkdirAll("home/mount", 0o755),
+		os.Chown("home", service, service), os.Symlink(base+"/etc", "home/planted"), os.Symlink(base+"/disk", "link")); err != nil {
+		t.Fatal(err)
+	}
+
+	for dir, want := range map[string]int{"home/planted": 0, "home/mount": service, "link": service} {
+		if err := ChownDir(dir, service, service); ownerOf(dir) != want || (err == nil) != (want == service) {
+			t.Errorf("%s belongs to %d, with error %v; want %d", dir, ownerOf(dir), err, want)
+		}
+	}
+}
