@@ -100,7 +100,7 @@ type ServerReport struct {
 	// For a disk-missing finding, when the missing mailboxes were last intact.
 	// Omitted if that was at the time of the previous report.
 	LostSince mail.Time `cbor:"12,keyasint,omitempty" json:"lost_since,omitzero"`
-	// Whether the latest self-test since mailraft-host started passed or was skipped.
+	// Whether the latest self-test since mailraft-host started passed. Skipped tests don't count.
 	HasPassedSelfTest bool `cbor:"13,keyasint,omitempty" json:"self_test_passed,omitempty"`
 	// Whether the latest comparison since mailraft-host started found no
 	// differences other than those an administrator has accepted. A new
