@@ -98,7 +98,11 @@ def list_account_commands(source, target):
         if name in services:
             wanted, current = set(account["groups"]), set(services[name]["groups"])
             missing = (wanted & groups) - current - PRIVILEGED_GROUPS
-            surplus = (current & set(owners["groups"])) - wanted - {services[name]["group"]}
+            surplus = (current & set(owners["groups"])) - wanted
+            if services[name]["group"] in surplus:
+                group = account["group"] if account["group"] in groups - PRIVILEGED_GROUPS else "nogroup"
+                commands.append(["usermod", "--gid", group, name])
+                surplus.remove(services[name]["group"])
             commands += [["gpasswd", "--add", name, group] for group in sorted(missing)]
             commands += [["gpasswd", "--delete", name, group] for group in sorted(surplus)]
     return commands

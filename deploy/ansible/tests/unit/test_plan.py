@@ -225,6 +225,8 @@ class PlanTest(unittest.TestCase):
             ("only on the source", owners(), {"a": service("a", "milter")}, {}, []),
             ("revoked", owners(groups=["milter"]), {"a": service("a")}, {"a": service("a", "milter", "sudo")},
              ["gpasswd --delete a milter"]),
+            ("revoked primary group", owners(groups=["milter"]), {"a": service("a")}, {"a": service("milter")},
+             ["usermod --gid a a", "gpasswd --add a a"]),
             ("missing owners", owners(["b"], ["keys"]), {"b": service("b", "keys")}, {},
              ["groupadd --system b", "groupadd --system keys", useradd + "b b", "gpasswd --add b keys"]),
             ("privileged owner", owners(["b"]), {"b": person("sudo", "milter")}, {}, [useradd + "nogroup b"]),
