@@ -228,6 +228,13 @@ func (p *playbookSite) repeatOnFullPair() {
 	p.writeInventory(serverLines.ReplaceAllString(p.fullInventory(), "$2$1"))
 	p.repeat(p.pairCommand())
 	p.writeInventory(p.fullInventory())
+
+	// A step that fails after the pair has gone live must not suppress the summary.
+	p.typeCommand("host2", "systemctl mask --now keepalived")
+	if out, err := p.tryPlaybook(p.pairCommand()); err == nil || !strings.Contains(out, "it has the failures listed after this summary") {
+		p.t.Errorf("the playbook should print its summary and fail:\n%s", showFailure(out))
+	}
+	p.typeCommand("host2", "systemctl unmask keepalived && systemctl start keepalived")
 }
 
 func (p *playbookSite) failOverUnderMailFlow() {

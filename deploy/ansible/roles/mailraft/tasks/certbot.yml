@@ -17,15 +17,10 @@
         dest: /etc/{{ 'apache2/conf-enabled' if mailraft_web_server == 'apache2' else 'nginx/conf.d' }}/certbot.conf
         mode: "0644"
 
-    - name: Reload the web server
-      ansible.builtin.systemd:
-        name: "{{ mailraft_web_server }}"
-        state: reloaded
-        enabled: true
-
-    # The pair is already live, so verify.yml collects the failures of this task and the next.
-    - name: Request a certificate
-      ansible.builtin.command: >-
+    # verify.yml collects the failures of this task and the next.
+    - name: Reload the web server and request a certificate # noqa: command-instead-of-module
+      ansible.builtin.shell: >-
+        systemctl enable --quiet {{ mailraft_web_server }} && systemctl reload-or-restart {{ mailraft_web_server }} &&
         certbot certonly --non-interactive --agree-tos --email {{ mailraft_certificate_email | quote }} --keep-until-expiring
         --webroot -w /var/www/html --cert-name {{ mailraft_lineage }}
         -d {{ (mailraft_certificate_names + [mailraft_host.fqdn]) | join(',') | quote }} --deploy-hook {{ mailraft_reload | quote }}

@@ -25,9 +25,10 @@
     mailraft_unit_file: /etc/keepalived/keepalived.conf
 
 # If VRRP is blocked, the passive server takes several seconds to claim the address too.
-- name: Check that only the active server has the floating IP
+- name: Check that only the active server has the floating IP # noqa: command-instead-of-module
   ansible.builtin.shell:
     cmd: |
+      systemctl is-active --quiet keepalived || { echo "keepalived isn't running; see the errors above" >&2; exit 1; }
       streak=0
       for attempt in $(seq 60); do
         held=$(ip -o address show to {{ mailraft_floating_ip }})

@@ -111,12 +111,19 @@
       ansible.builtin.include_tasks: join.yml
       when: "'join' in mailraft_plan.todo"
 
+    # The pair is live now, so the run must reach its summary. These two steps end by checking their effect, for verify.yml.
     - name: Set up the floating IP
-      ansible.builtin.include_tasks: keepalived.yml
+      ansible.builtin.include_tasks:
+        file: keepalived.yml
+        apply:
+          ignore_errors: true
       when: mailraft_is_server and mailraft_floating_ip | length > 0
 
     - name: Get certificates
-      ansible.builtin.include_tasks: certbot.yml
+      ansible.builtin.include_tasks:
+        file: certbot.yml
+        apply:
+          ignore_errors: true
       when: mailraft_is_server and mailraft_certificate_names | length > 0 and mailraft_host.requested_names | length == 0
 
 - name: Verify the pair
