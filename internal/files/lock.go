@@ -75,18 +75,39 @@ func ChownDir(dir string, uid, gid int) error {
 		return err
 	}
 
-	top := dir
-	for parent := dir; parent != "/"; parent = filepath.Dir(parent) {
-		if owner := ownerOf(parent); owner != rootUID && owner != os.Geteuid() {
-			top = parent
-		}
-	}
+	top, rest := splitAtForeignDir(dir)
 	root, err := os.OpenRoot(top)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	return root.Chown("."+strings.TrimPrefix(dir, top), uid, gid)
+	return root.Chown(filepath.Join(".", rest), uid, gid)
+}
+
+// splitAtForeignDir follows an absolute path, including its symlinks, as far as
+// the first directory that belongs to neither the caller nor root. It returns
+// that directory and the rest of the path.
+func splitAtForeignDir(path string) (top, rest string) {
+	const linksMax = 40 // as in Linux
+	top, rest = "/", path
+	for links := 0; rest != "" && (ownerOf(top) == rootUID || ownerOf(top) == os.Geteuid()); {
+		var name string
+		name, rest, _ = strings.Cut(rest, "/")
+		target, err := os.Readlink(filepath.Join(top, name))
+		if err != nil {
+			top = filepath.Join(top, name)
+			continue
+		}
+
+		if links++; links > linksMax {
+			return top, filepath.Join(name, rest)
+		}
+		if filepath.IsAbs(target) {
+			top = "/"
+		}
+		rest = target + "/" + rest
+	}
+	return top, rest
 }
 
 func newWrongOwnerError(dir string, owner int) error {

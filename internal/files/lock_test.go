@@ -78,11 +78,12 @@ func TestChownDirOnlyFollowsRootsSymlinks(t *testing.T) {
 	base := t.TempDir()
 	t.Chdir(base)
 	if err := errors.Join(os.Mkdir("etc", 0o755), os.Mkdir("disk", 0o755), os.MkdirAll("home/mount", 0o755),
-		os.Chown("home", service, service), os.Symlink(base+"/etc", "home/planted"), os.Symlink(base+"/disk", "link")); err != nil {
+		os.Chown("home", service, service), os.Symlink(base+"/etc", "home/planted"), os.Symlink(base+"/disk", "link"),
+		os.Symlink("home/planted", "indirect")); err != nil {
 		t.Fatal(err)
 	}
 
-	for dir, want := range map[string]int{"home/planted": 0, "home/mount": service, "link": service} {
+	for dir, want := range map[string]int{"home/planted": 0, "indirect": 0, "home/mount": service, "link": service} {
 		if err := ChownDir(dir, service, service); ownerOf(dir) != want || (err == nil) != (want == service) {
 			t.Errorf("%s belongs to %d, with error %v; want %d", dir, ownerOf(dir), err, want)
 		}
