@@ -29,6 +29,8 @@ HOST_PATHS = ["/etc/mailraft", "/etc/ssh", "/etc/wireguard", "/var/lib/mailraft"
 # What these groups allow depends on the host, for example on its sudoers file, so their members aren't copied.
 PRIVILEGED_GROUPS = {"adm", "admin", "disk", "docker", "incus-admin", "kmem", "libvirt", "lxd", "root", "shadow", "staff", "sudo",
                      "systemd-journal", "wheel"}
+# This replaces a primary group that can't be copied. Unlike nogroup, it has no rights to any of the copied files.
+POWERLESS_GROUP = "mailraft-none"
 # The members of these groups can become root.
 ROOT_EQUIVALENT_GROUPS = {"disk", "docker", "google-sudoers", "incus-admin", "libvirt", "lxd", "sudo"}
 
@@ -89,8 +91,15 @@ def list_account_commands(source, target):
     created = {name: source["accounts"][name] for name in owners["users"] if name not in target["accounts"]}
     groups = {*target["groups"], *owners["groups"], *(account["group"] for account in created.values())}
     commands = [["groupadd", "--system", group] for group in sorted(groups - set(target["groups"]))]
+
+    def choose_primary_group(account):
+        if account["group"] in groups - PRIVILEGED_GROUPS:
+            return account["group"]
+        commands.append(["groupadd", "--system", "--force", POWERLESS_GROUP])
+        return POWERLESS_GROUP
+
     for name, account in created.items():
-        group = "nogroup" if account["group"] in PRIVILEGED_GROUPS else account["group"]
+        group = choose_primary_group(account)
         commands.append(["useradd", "--system", "--shell", "/usr/sbin/nologin", "--home-dir", account["home"], "--gid", group, name])
         services[name] = {"group": group, "groups": [group]}
 
@@ -100,8 +109,7 @@ def list_account_commands(source, target):
             missing = (wanted & groups) - current - PRIVILEGED_GROUPS
             surplus = (current & set(owners["groups"])) - wanted
             if services[name]["group"] in surplus:
-                group = account["group"] if account["group"] in groups - PRIVILEGED_GROUPS else "nogroup"
-                commands.append(["usermod", "--gid", group, name])
+                commands.append(["usermod", "--gid", choose_primary_group(account), name])
                 surplus.remove(services[name]["group"])
             commands += [["gpasswd", "--add", name, group] for group in sorted(missing)]
             commands += [["gpasswd", "--delete", name, group] for group in sorted(surplus)]

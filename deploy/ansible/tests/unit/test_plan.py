@@ -229,7 +229,8 @@ class PlanTest(unittest.TestCase):
              ["usermod --gid a a", "gpasswd --add a a"]),
             ("missing owners", owners(["b"], ["keys"]), {"b": service("b", "keys")}, {},
              ["groupadd --system b", "groupadd --system keys", useradd + "b b", "gpasswd --add b keys"]),
-            ("privileged owner", owners(["b"]), {"b": person("sudo", "milter")}, {}, [useradd + "nogroup b"]),
+            ("privileged owner", owners(["b"]), {"b": person("sudo", "milter")}, {},
+             ["groupadd --system --force mailraft-none", useradd + "mailraft-none b"]),
         ]:
             with self.subTest(name):
                 got = list_account_commands(dict(LIVE, owners=rights, accounts=old), {"accounts": new, "groups": ["a", "milter", "sudo"]})

@@ -37,6 +37,13 @@
   register: mailraft_stopped
   changed_when: false
 
+# "host connect" skips this probe on the new server, whose Postfix is still closed at that point.
+- name: Check that mailraft can send bounces
+  ansible.builtin.command: runuser -u mailraft -- timeout 45 bash -c 'head -c 3 </dev/tcp/127.0.0.1/925'
+  register: mailraft_bounce_greeting
+  changed_when: false
+  failed_when: false
+
 - name: Check MariaDB replication
   ansible.builtin.command: mariadb -Ne "show status like 'Slave_running'"
   register: mailraft_mariadb_status
