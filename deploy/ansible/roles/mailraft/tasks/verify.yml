@@ -74,9 +74,10 @@
   failed_when: false
   when: mailraft_is_source
 
+# From ansible-core 2.19, a template without any output yields None.
 - name: Collect the failures
   ansible.builtin.set_fact:
-    mailraft_failures: "{{ lookup('ansible.builtin.template', 'failures.j2').splitlines() | select | list }}"
+    mailraft_failures: "{{ (lookup('ansible.builtin.template', 'failures.j2') or '').splitlines() | select | list }}"
 
 - name: Record that this server has passed
   ansible.builtin.file:
