@@ -333,6 +333,7 @@ func TestPlaybookThroughSudo(t *testing.T) {
 
 	p.stage("installation", func() {
 		p.writeInventory(confirmed)
+		p.installPackages("host2", "--no-install-recommends", "nftables")
 		p.typeCommand("host2", "nft '"+slowLink+"'")
 		p.play(command+" -e mailraft_wait_seconds=5", "from mbx1 to mbx2", "the initial sync is still running")
 		p.typeCommand("host2", "nft delete table ip slow")
