@@ -229,6 +229,7 @@ func (c *checkpoint) recordHiddenStatus(hidden, userFolders statusBySide, passiv
 func (c *checkpoint) recordActivation(activation uint64, removed folder) {
 	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
+	c.IsBumpMissing = false // no bump is due until the mailbox is used in this activation
 }
 
 // recordObservations stores what the scheduler has learned since the last job.

@@ -213,3 +213,20 @@ func TestEmptyingExpungedOnTheFormerServerIsNotMerged(t *testing.T) {
 		p.expect(local, mail.ExpungedFolder, 1)
 	})
 }
+
+func TestMissingBumpIsNotBlamedOnTheNextServer(t *testing.T) {
+	testWatchedPair(t, 3, func(p seededPair) {
+		p.activate()
+		p.runRounds()
+		s := p.servers[peer].(*modelServer)
+		s.store("INBOX", s.newMessage(p.addLetter(), mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 9, 0), Activation: 2}))
+		if r := p.runRounds(); len(r.Failed) == 0 {
+			p.t.Fatal("the missing bump wasn't reported")
+		}
+
+		p.activate()
+		if r := p.runRounds(); len(r.Failed) > 0 {
+			p.t.Errorf("after the role change: %v", r.Failed)
+		}
+	})
+}
