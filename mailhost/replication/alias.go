@@ -33,9 +33,7 @@ func (j *job) resolveAlias(ctx context.Context) error {
 	owner := j.claim(j.user, where)
 	if owner != j.user {
 		// Take over from an owner that has been disabled or has moved.
-		client := j.clientOn(j.active)
-		client.User = owner
-		path, err := client.LookupPath(ctx, mailbox.MailPath, "INBOX")
+		path, err := j.lookupPathOf(ctx, owner)
 		if err != nil && !doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 			return err
 		}
@@ -55,6 +53,30 @@ func (j *job) resolveAlias(ctx context.Context) error {
 	}
 	j.checkpoint.recordAlias(owner)
 	return errors.Join(j.Forget(j.user), j.save())
+}
+
+// yieldToOwner turns a name that both servers deny into an alias if another name
+// has taken over its mailbox, as when an account is renamed. Its checkpoint
+// would otherwise fall further behind with every change.
+func (j *job) yieldToOwner(ctx context.Context) error {
+	current, _ := j.owners.Load(j.checkpoint.Locations)
+	owner, _ := current.(string)
+	if owner == "" || owner == j.user || owner == j.checkpoint.AliasOf {
+		return nil
+	}
+	if path, err := j.lookupPathOf(ctx, owner); err != nil || path != j.checkpoint.Locations[j.active].Mail {
+		return nil // the owner may be disabled too, and the next job will check again
+	}
+
+	j.checkpoint.recordAlias(owner)
+	return errors.Join(j.Forget(j.user), j.save())
+}
+
+// lookupPathOf returns the directory of another name's INBOX on the active server.
+func (j *job) lookupPathOf(ctx context.Context, user string) (string, error) {
+	client := j.clientOn(j.active)
+	client.User = user
+	return client.LookupPath(ctx, mailbox.MailPath, "INBOX")
 }
 
 // claim returns the owner of the mailbox at the given location. user becomes

@@ -89,6 +89,9 @@ func (j *job) run(ctx context.Context) error {
 	// scheduler isn't watching, which is all that IsPathVerified promises.
 	if errors.Is(err, errDeniedOnBoth) {
 		j.result.IsPathVerified = true
+		if err := j.yieldToOwner(ctx); err != nil {
+			return err
+		}
 	}
 
 	// Whether or not the job succeeded, record what it showed. In particular,

@@ -43,6 +43,8 @@ type aliasedPair struct {
 	mu      sync.Mutex
 	syncs   map[string]int // by name
 	failure error          // the error for the real name's commands, if any
+
+	isUnlisted bool // the real name is missing from the user list
 }
 
 func (p *aliasedPair) listAliases() {
@@ -54,6 +56,8 @@ func (p *aliasedPair) Execute(ctx context.Context, s side, c doveadm.Command) ([
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
+	case c.Name == "" && slices.Contains(c.Args, "*") && p.isUnlisted:
+		return []byte("abuse\ninfo\n"), nil
 	case c.Name == "" && slices.Contains(c.Args, "*"):
 		return []byte("abuse\nann\ninfo\n"), nil
 	case p.failure != nil && (c.User == modelUser || slices.Contains(c.Args, modelUser)):
@@ -120,6 +124,31 @@ func TestAliasTakesOverFromADisabledOwner(t *testing.T) {
 			p.expect(peer, "Work", 5+2*n)
 		}
 	})
+}
+
+// The account is renamed, but keeps its directory.
+func TestFormerNameDoesNotHoldBackTheReport(t *testing.T) {
+	for _, isListed := range []bool{true, false} {
+		testWatchedPair(t, 3, func(seeded seededPair) {
+			p := &aliasedPair{seededPair: seeded}
+			p.listAliases()
+			time.Sleep(checkInterval)
+			p.runRounds()
+
+			p.failure, p.isUnlisted = &doveadm.Outcome{Failure: "unknown user", ExitCode: doveadm.ExitUnknownUser}, !isListed
+			var r Result
+			for range 3 {
+				time.Sleep(24 * time.Hour)
+				p.saveTo("Work")
+				p.runRounds()
+				r = p.runRounds()
+			}
+			if _, isKnown := p.service.accounts[modelUser]; !r.isAllClear() || isKnown != isListed {
+				p.t.Errorf("listed: %t, known: %t, exceptions: %v, failures: %v", isListed, isKnown, r.Exceptions, r.Failed)
+			}
+			p.expect(peer, "Work", 6)
+		})
+	}
 }
 
 // The report names the failing mailbox, and the cluster decides whether to go ahead.

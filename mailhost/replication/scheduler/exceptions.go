@@ -175,9 +175,9 @@ func (p *Pair) classifyMailboxes(r *Result, passive side) {
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
 		// After a failed job, only a disabled account can still be unchanged.
-		// An alias also fails with its owner.
+		// An alias also fails with its owner, and a disabled one only then.
 		owner := cmp.Or(p.ownerOf(a), a)
-		hasFailed := a.err != nil && !a.isUnchanged() || owner.err != nil && !owner.isUnchanged()
+		hasFailed := a.err != nil && !a.isDisabled() || owner.err != nil && !owner.isUnchanged()
 		// A mailbox may trail the most up-to-date one by slowThreshold, plus
 		// the time that we deliberately wait between its jobs.
 		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+owner.backoff

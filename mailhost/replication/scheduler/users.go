@@ -54,7 +54,8 @@ func (p *Pair) refreshAccounts(ctx context.Context, active side) (all []*account
 		// been copied yet.
 		areBothSeeded := p.seeded[local] && p.seeded[peer]
 		canSeeFiles := p.usesFingerprints && areBothSeeded
-		if canSeeFiles && a.isGone() {
+		isFormerName := a.isUnlisted && a.isDisabled() && !a.isRunning && p.ownerOf(a) != nil
+		if canSeeFiles && a.isGone() || isFormerName {
 			delete(p.accounts, user)
 			_ = p.site.Forget(user) // delete the checkpoint, so that a future user with this name starts from scratch
 		}
