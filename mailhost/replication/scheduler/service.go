@@ -47,6 +47,7 @@ type Pair struct {
 	// Roles and switchovers. See uidbump.go for exemptions from the UID bump.
 	closedUntil  [2]time.Time // by side: when the server starts accepting users again
 	catchUpBegan time.Time    // when we learned of the latest catch-up phase
+	changedRoles Roles        // the change that watchRoles saw, until readRoles has run
 	// closedRound records that a switchover's final round ended with all users
 	// disconnected, which an exemption requires.
 	closedRound closedRound
@@ -172,6 +173,12 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 	// Fingerprints are based on Dovecot's mailbox list index, which is optional.
 	p.usesFingerprints = p.HasListIndex
 
+	p.followRoles(ctx, interval)
+	return nil
+}
+
+// followRoles runs rounds under the cluster's current roles until ctx is done.
+func (p *Pair) followRoles(ctx context.Context, interval time.Duration) {
 	for ctx.Err() == nil {
 		roles, err := p.readRoles(ctx)
 		if err != nil {
@@ -187,7 +194,6 @@ func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
 		}
 		p.runUntilRolesChange(ctx, roles, interval)
 	}
-	return nil
 }
 
 // runUntilRolesChange starts a round every interval until the roles change or
@@ -281,6 +287,7 @@ func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wa
 			continue
 		}
 		if !polled.allowsSameJobs(*latest.Load()) {
+			p.changedRoles = polled
 			return
 		}
 
@@ -420,8 +427,13 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	known := statedir.Load[Roles](p.files, rolesFile)
 	roles, err := p.Boundary.Roles(ctx)
 	if err != nil {
-		return known, err
+		// The saved roles don't show that a switchover was aborted, so they
+		// would leave the active server closed.
+		if roles = p.changedRoles; roles.Activation == 0 {
+			return known, err
+		}
 	}
+	p.changedRoles = Roles{}
 
 	roles.Source = side(roles.Active)
 	if roles.Active == NeitherActive {
