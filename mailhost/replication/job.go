@@ -122,5 +122,13 @@ func (j *job) recordUnreplicated() error {
 	return j.save()
 }
 
+// warnOnError logs a failure of optional work, such as freeing disk space, which
+// must never keep mail from being replicated.
+func (j *job) warnOnError(ctx context.Context, message string, err error) {
+	if err != nil && ctx.Err() == nil {
+		j.Logger.Warn(message, "mailbox", j.user, "error", err)
+	}
+}
+
 // save writes the checkpoint to disk.
 func (j *job) save() error { return statedir.Store(j.Files, checkpointFileName(j.user), j.checkpoint) }

@@ -38,21 +38,21 @@ func (j *job) trimExpunged(ctx context.Context, f statusBySide) (statusBySide, e
 	}
 
 	excess, err := j.findOverQuota(ctx, j.active, expunged.Name)
-	if err != nil || len(excess) == 0 {
-		return f, err
+	if len(excess) == 0 {
+		j.warnOnError(ctx, trimWarning, err)
+		return f, nil
 	}
 
 	// Keep the tombstones of deletions that haven't been replicated yet.
 	evidence, err := j.findDeletionEvidence(ctx)
-	if err != nil {
-		return f, err
+	if err == nil {
+		err = j.destroy(ctx, excess.without(func(m message) bool { return evidence[m.GUID] == m.UID }))
 	}
-
-	if err := j.destroy(ctx, excess.without(func(m message) bool { return evidence[m.GUID] == m.UID })); err != nil {
-		return f, err
-	}
+	j.warnOnError(ctx, trimWarning, err)
 	return j.readFolders(ctx)
 }
+
+const trimWarning = "cannot limit deleted mail to the user's quota"
 
 // findDeletionEvidence returns the tombstones in the active server's Expunged
 // that are needed to tell a deletion from a loss, as a map from message GUID to
@@ -119,10 +119,10 @@ func (j *job) trimRemoved(ctx context.Context) error {
 // they're past their retention period: quarantined mail whose loss an
 // administrator has accepted, and archived mailboxes. RemovedFolder is left to
 // the audit (guard.go). It runs at most once a day, and not while the mailbox
-// is suspended.
-func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
+// is suspended. A failure is only logged.
+func (j *job) deleteExpiredHiddenMail(ctx context.Context) {
 	if j.checkpoint.isSuspended() || time.Since(j.checkpoint.ExpiredAt) < 24*time.Hour {
-		return nil
+		return
 	}
 
 	// Each reseed leaves the damaged mailbox in an archive directory. Once
@@ -130,21 +130,18 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	// they may have the last copy of its mail.
 	isWiped := j.checkpoint.Inventory.Lost > 0
 	isArchiveExpired := j.checkpoint.Reseeds > 0 && time.Since(j.checkpoint.ReseededAt) > retention && !isWiped
+	var err error
 	for _, s := range BothSides {
-		var err error
 		if j.checkpoint.AcceptedLosses > 0 {
-			err = j.clientOn(s).Destroy(ctx, mailbox.InFolders(acceptedPrefix+"*").SavedBefore(acceptedRetention))
+			err = errors.Join(err, j.clientOn(s).Destroy(ctx, mailbox.InFolders(acceptedPrefix+"*").SavedBefore(acceptedRetention)))
 		}
-		if err == nil && isArchiveExpired {
-			err = j.clientOn(s).PruneArchives(ctx)
-		}
-		if err != nil {
-			return err
+		if isArchiveExpired {
+			err = errors.Join(err, j.clientOn(s).PruneArchives(ctx))
 		}
 	}
 
-	j.checkpoint.recordExpiry(time.Now(), isArchiveExpired)
-	return nil
+	j.warnOnError(ctx, "cannot delete expired mail, will retry tomorrow", err)
+	j.checkpoint.recordExpiry(time.Now(), isArchiveExpired && err == nil)
 }
 
 // findOverQuota returns the oldest messages that would have to be removed for

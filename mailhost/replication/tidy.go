@@ -140,8 +140,9 @@ func (j *job) dropExpiredTombstones(ctx context.Context, statuses statusBySide) 
 
 // tidy destroys redundant tombstones on both servers, and reclaims their space
 // on the passive one. Call it after recording a push. Unless force is set, it
-// waits until enough tombstones have accumulated (see isTidyingDue).
-func (j *job) tidy(ctx context.Context, force bool) error {
+// waits until enough tombstones have accumulated (see isTidyingDue). A failure
+// is only logged.
+func (j *job) tidy(ctx context.Context, force bool) {
 	// forceTidy makes the request carry over to a later push if we can't tidy now.
 	hasTombstones := j.checkpoint.RemovedStatus[j.passive].Messages+j.checkpoint.Folders[j.passive].expunged().Messages > 0
 	if hasTombstones && force {
@@ -154,7 +155,8 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 	hasPartialMove := j.checkpoint.UnfinishedPush.isTo(j.passive)
 	if j.isTidyingDue() && !hasPartialMove {
 		if err := j.dropOldTombstones(ctx); err != nil {
-			return err
+			j.warnOnError(ctx, tidyWarning, err)
+			j.checkpoint.recordTidy(0) // leave them to the daily scan, or every round would start a job
 		}
 	}
 
@@ -163,16 +165,16 @@ func (j *job) tidy(ctx context.Context, force bool) error {
 	isDailyPurge := j.checkpoint.Unpurged > 0 && j.checkpoint.ScannedAt.Equal(j.Began)
 	isWorthwhile := j.checkpoint.Unpurged >= threshold || isDailyPurge
 	if j.Format == "maildir" || !isWorthwhile {
-		return nil
+		return
 	}
-	// A failed purge doesn't affect the mail, so it needn't fail the push.
 	if err := j.clientOn(j.passive).Purge(ctx); err != nil {
-		j.Logger.Warn("cannot purge deleted mail on the passive server, will retry", "mailbox", j.user, "error", err)
-		return nil
+		j.warnOnError(ctx, "cannot purge deleted mail on the passive server, will retry", err)
+		return
 	}
 	j.checkpoint.recordPurge()
-	return nil
 }
+
+const tidyWarning = "cannot remove redundant copies of moved mail, will retry"
 
 // isTidyingDue reports whether the passive server has accumulated enough
 // tombstones to justify listing all of its messages.

@@ -105,7 +105,7 @@ func statusCommand(fields string, patterns []string) doveadm.Command {
 // ListSubscriptions returns the names of the subscribed folders, one per line.
 func (c Client) ListSubscriptions(ctx context.Context) (string, error) {
 	out, err := c.execute(ctx, doveadm.Command{Name: "mailbox list", Args: []string{"-s"}, IsFrequent: true})
-	return strings.TrimSpace(string(out)), err
+	return strings.Trim(string(out), "\n"), err // a name can start or end with a space
 }
 
 // Subscribe subscribes the user to folders, which don't have to exist.
@@ -205,6 +205,9 @@ func (c Client) ReadQuota(ctx context.Context) (limit Number, err error) {
 		Limit string `json:"limit"`
 	}
 	rows, err := readTable[row](ctx, c, doveadm.Command{Name: "quota get", Columns: "root type value limit percent"})
+	if doveadm.HasExitCode(err, doveadm.ExitNotFound) { // the user has no quota root
+		return Unlimited, nil
+	}
 
 	limit = Unlimited
 	for _, r := range rows {
