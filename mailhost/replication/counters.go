@@ -166,6 +166,18 @@ func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 		}
 	}
 
+	// doveadm lists the folders and then opens them, so it skips one that's
+	// renamed in between. Before a folder counts as deleted, two consecutive
+	// results have to agree.
+	isConfirmed := all[j.active].hasFoldersOf(all[j.passive])
+	for n := 0; n < syncAttempts && !isConfirmed; n++ {
+		previous := all[j.active]
+		if all[j.active], err = j.readStatus(ctx, j.active, j.FolderPatterns...); err != nil {
+			return all, err
+		}
+		isConfirmed = all[j.active].hasFoldersOf(previous) && previous.hasFoldersOf(all[j.active])
+	}
+
 	j.updateIsLarge(all)
 	return all, nil
 }

@@ -59,6 +59,11 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		if latest, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
+		if shouldScan { // until then, the counters may have included lost files
+			if err = j.checkWiped(ctx, latest); err != nil {
+				return found, err
+			}
+		}
 		if _, err = j.updateLedger(all, j.hiddenStatus); err != nil {
 			return found, err
 		}

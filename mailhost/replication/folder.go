@@ -55,6 +55,17 @@ func (s status) byGUID() map[string]folder {
 	return result
 }
 
+// hasFoldersOf reports whether s has every folder in other, under any name.
+func (s status) hasFoldersOf(other status) bool {
+	present := s.byGUID()
+	for _, f := range other {
+		if _, exists := present[f.GUID]; !exists {
+			return false
+		}
+	}
+	return true
+}
+
 // expunged returns the Expunged folder, or the zero value if there is none.
 func (s status) expunged() folder {
 	for _, f := range s {

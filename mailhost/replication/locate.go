@@ -20,20 +20,23 @@ import (
 // scheduler knows when to ask for the next lookup.
 func (j *job) locate(ctx context.Context) error {
 	for _, s := range BothSides {
+		// Record nothing unless both lookups succeed. Without its Index, the
+		// mailbox would have no fingerprint, as if its files had been lost.
+		index, err := j.clientOn(s).LookupPath(ctx, mailbox.IndexPath, "INBOX") // "" for an in-memory index
+		if err != nil {
+			return err
+		}
+		path, err := j.clientOn(s).LookupPath(ctx, mailbox.MailPath, "INBOX")
+		if err != nil {
+			return err
+		}
+		if s == j.active {
+			j.verifyActivePath(path)
+		}
+
 		// Home takes a separate lookup, LookupStorage, so keep the recorded one
 		// unless we need that lookup below.
-		loc := doveadm.Location{Home: j.checkpoint.Locations[s].Home}
-		// Ignore errors from these lookups. An in-memory index has no path, and
-		// the next command will report any other problem. Leaving Index empty
-		// is safe, because it makes the fingerprint unknown, so the next job
-		// looks it up again.
-		loc.Index, _ = j.clientOn(s).LookupPath(ctx, mailbox.IndexPath, "INBOX")
-		loc.Mail, _ = j.clientOn(s).LookupPath(ctx, mailbox.MailPath, "INBOX")
-		if loc.Mail == "" { // keep the old path on failure, or we couldn't detect a later move
-			loc.Mail = j.checkpoint.Locations[s].Mail
-		} else if s == j.active {
-			j.verifyActivePath(loc.Mail)
-		}
+		loc := doveadm.Location{Index: index, Mail: path, Home: j.checkpoint.Locations[s].Home}
 
 		// Update the checkpoint if the paths have changed or the files' owner isn't
 		// known yet. We'll need both to archive the mailbox if the user is removed.

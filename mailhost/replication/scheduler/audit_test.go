@@ -198,7 +198,8 @@ func (h *history) recordDamage(s side, before []listedMessage) {
 
 func (a *audit) recordQuarantine() {
 	// Here, unlike in Dovecot, a tombstone can expire before a daily scan has put
-	// it in the ledger. A snapshot may then bring the message back.
+	// it in the ledger. A snapshot may then bring the message back, or an expunge
+	// on the passive server may have kept a copy.
 	a.maySuspend = a.maySuspend || a.mayQuarantine || a.hasExpiry && a.hasDamage
 	a.recordRecovery(errors.New("it has quarantined mail"))
 }
