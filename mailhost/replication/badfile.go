@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 
 	"mailraft/mailhost/doveadm/mailbox"
 )
@@ -97,16 +98,25 @@ func (a *mailAccess) checkLinks(ctx context.Context, s Side, folders status) err
 // renewCopiedFolderIDs gives a new GUID to each active folder that's a copy of
 // a replicated folder's directory, such as one restored from a backup under
 // another name. doveadm might pick the original instead, which would then look
-// rolled back. It returns f, reread if necessary. Call checkLinks first.
+// rolled back. A deleted folder that has been restored gets one too, because
+// the passive server remembers the old GUID as deleted: a push would skip the
+// folder, and a merge would delete it again.
+//
+// It returns f, reread if necessary. Call checkLinks first.
 func (j *job) renewCopiedFolderIDs(ctx context.Context, f statusBySide) (statusBySide, error) {
 	recorded, hasChanged := j.checkpoint.Folders[j.active].byGUID(), false
+	onPassive := f[j.passive].byGUID()
+	isRolledBack := f[j.active].isBehind(j.checkpoint.Folders[j.active]) // the sync rules handle a whole restored mailbox
 	for name, one := range f[j.active] {
 		original, isRecorded := recorded[one.GUID]
-		if !isRecorded || original.Name == name || f[j.active][original.Name].GUID != one.GUID {
+		isCopy := isRecorded && original.Name != name && f[j.active][original.Name].GUID == one.GUID
+		wasDeleted := slices.ContainsFunc(j.checkpoint.FormerFolders, func(old folder) bool { return old.GUID == one.GUID })
+		isRestored := wasDeleted && onPassive[one.GUID].GUID == "" && !isRolledBack
+		if !isCopy && !isRestored {
 			continue
 		}
 
-		j.Logger.Info("giving a copied folder its own GUID", "mailbox", j.user, "folder", name, "original", original.Name)
+		j.Logger.Info("giving a copied or restored folder a new GUID", "mailbox", j.user, "folder", name)
 		if err := j.clientOn(j.active).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
 			return f, err
 		}

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -164,7 +165,13 @@ func (a *mailAccess) applySteps(ctx context.Context, steps []step) error {
 				byFlags[flags] = append(byFlags[flags], m)
 			}
 			if s.folder != "" {
-				byFolder[s.folder] = append(byFolder[s.folder], m)
+				folder, err := a.resolveFolder(ctx, s, m.side)
+				if err != nil {
+					return err
+				}
+				if folder != m.Folder {
+					byFolder[folder] = append(byFolder[folder], m)
+				}
 			}
 		}
 	}
@@ -183,6 +190,17 @@ func (a *mailAccess) applySteps(ctx context.Context, steps []step) error {
 		return err
 	}
 	return a.transfer(ctx, byMove, a.Expunged, buildQueries(losers)...)
+}
+
+// resolveFolder returns the name that s.folder has on the given side. It differs
+// if the user has renamed the folder on one server.
+func (a *mailAccess) resolveFolder(ctx context.Context, s step, on Side) (string, error) {
+	filed := s.loser.filter(func(m message) bool { return m.Folder == s.folder && m.side != on })
+	if len(filed) == 0 {
+		return s.folder, nil
+	}
+	folders, err := a.readStatus(ctx, on, a.FolderPatterns...)
+	return cmp.Or(folders.byGUID()[filed[0].FolderGUID].Name, s.folder), err
 }
 
 // missingFlags returns the loser's flags and keywords that keeper doesn't have,

@@ -126,7 +126,7 @@ userdb {
 }
 `
 
-func startRealServer(t *testing.T) *realServer {
+func startRealServer(t *testing.T, extraSettings ...string) *realServer {
 	dir, err := os.MkdirTemp("", "dovecot-") // short, because it will contain Unix sockets
 	s := &realServer{t: t, dir: dir, Server: doveadm.Server{Config: filepath.Join(dir, "dovecot.conf")}}
 	s.must(err)
@@ -136,7 +136,7 @@ func startRealServer(t *testing.T) *realServer {
 		*addr, err = fixedport.AddrOfRange(2)
 		s.must(err)
 	}
-	settings := strings.NewReplacer("DIR", dir, "IMAP", fmt.Sprint(parsePort(s.imap))).Replace(realSettings)
+	settings := strings.NewReplacer("DIR", dir, "IMAP", fmt.Sprint(parsePort(s.imap))).Replace(realSettings + strings.Join(extraSettings, "\n"))
 	s.must(os.WriteFile(s.Config, []byte(settings), 0o644))
 	s.runShell(`chmod 755 .; install -d -o 65534 mail; echo "` + modelUser + `:{PLAIN}secret:65534:65534::$PWD/mail/home::" >users`)
 
