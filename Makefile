@@ -8,7 +8,7 @@ E2E = ./e2e/...
 .PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
-.PHONY: check-release contracts replication24 lint-ansible kubernetes
+.PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes
 
 ##@ Everyday tasks
 
@@ -209,6 +209,18 @@ dovecot24: | $(DOVECOT24)/bin/bash
 ## Test mailbox replication on Dovecot 2.4.
 replication24: | $(DOVECOT24)/bin/bash
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 4 -timeout 2h -run 'TestDovecotPair|TestDovecotSync|TestDialTone' ./e2e -dovecot24 $(DOVECOT24)
+
+HAPROXY3 ?= /var/cache/mailraft-haproxy3
+
+$(HAPROXY3)/usr/sbin/haproxy:
+	rm -rf --one-file-system $(HAPROXY3) $(HAPROXY3).new
+	mmdebstrap --variant=extract --include=haproxy trixie $(HAPROXY3).new
+	mv $(HAPROXY3).new $(HAPROXY3)
+
+## Test admission control on Debian 13's HAProxy.
+haproxy3: | $(HAPROXY3)/usr/sbin/haproxy
+	libraries=$$(echo $(HAPROXY3)/usr/lib/*-linux-gnu); go test -vet=off -v -count=1 -run TestHAProxy ./mailhost/admission \
+		-haproxy "$$(echo $$libraries/ld-linux-*) --library-path $$libraries $(HAPROXY3)/usr/sbin/haproxy"
 
 # This test needs two cores to itself, so it runs separately from the other scenarios.
 ## Kill a Dovecot server while its replica is behind, restart it and audit 30 users' mailboxes.

@@ -18,8 +18,10 @@ var haproxyEdits = []struct{ pattern, replacement string }{
 	},
 	{pattern: `nbsrv\(users\)`, replacement: "nbsrv(imap)"},
 	{pattern: `{{\.Database\.Name}}`, replacement: "DB1"},
+	// Admission control needs mailraft-host.
+	{pattern: `(?s)    # Serve queued clients.*?set-priority-class.*?\n`, replacement: ""},
+	{pattern: `(?s)    # For a while after an activation.*?use_backend.*?\n`, replacement: ""},
 	{pattern: ` send-proxy-v2`, replacement: ""},
-	{pattern: `(?s)    {{- with \.PacingSeconds}}.*?{{- end}}\n`, replacement: ""},
 	{
 		pattern:     `(?s)    {{- range \.Servers}}.*?{{- end}}\n`,
 		replacement: "    # One line for each copy, with its name in mailraft.\n    server a mbx1.example.org\n    server b mbx2.example.org\n",

@@ -10,6 +10,7 @@
 //   - daemon is the mailraft-host service. It runs the replication scheduler,
 //     the queue mirror, the watchdog and drift detection.
 //   - hook is the program that Dovecot runs before each login and delivery.
+//   - admission tells HAProxy how many mail clients to let in after a failover.
 //
 // Replication:
 //

@@ -113,7 +113,7 @@ const (
 	FindingUserList            = tables.FindingUserList
 	FindingLookupSlow          = tables.FindingLookupSlow
 	FindingLoginsQueued        = tables.FindingLoginsQueued
-	FindingLoginsPaced         = tables.FindingLoginsPaced
+	FindingLoginsHeld          = tables.FindingLoginsHeld
 	FindingUserReplication     = tables.FindingUserReplication
 	FindingSelfTestFailed      = tables.FindingSelfTestFailed
 	FindingDeletionsNotKept    = tables.FindingDeletionsNotKept

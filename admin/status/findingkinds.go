@@ -143,13 +143,11 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		fixes: []fix{
 			advise("If the queue doesn't shrink, look for a limit in Dovecot's log", "journalctl -n 50 -p warning -u dovecot").
 				withEffect("A restart or switchover would make every user log in again."),
-			advise("To pace future failovers, wait for the queue to clear, then run on both servers", "mailraft host pace-logins 6m").
-				withEffect(`This disconnects mail clients once. To choose the period, see "Pace logins" in docs/install/sizing.md.`),
 		},
 	},
-	api.FindingLoginsPaced: {
-		text: "HAProxy is letting mail clients back in gradually", part: proxyPart, condition: warningCondition("pacing"),
-		fixes: []fix{advise(`Wait for the period set with "host pace-logins", then check again`, "mailraft status")},
+	api.FindingLoginsHeld: {
+		text: "HAProxy is letting mail clients back in gradually", part: proxyPart, condition: warningCondition("admitting"),
+		fixes: []fix{advise("This is expected after a failover or switchover. Wait up to 30 minutes, then check again", "mailraft status")},
 	},
 	api.FindingDovecotPort: {
 		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failedCondition("no greeting"),

@@ -266,7 +266,7 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 		return answerUnknown("Users are " + on + ", which is not reporting.")
 	case active.Has(api.FindingLookupSlow):
 		return answerPartly("logins are slow", unknownStartTime, "Dovecot "+on+" is slow to look up users, so new logins may fail.")
-	case active.Has(api.FindingLoginsQueued) && !s.isPacingLogins():
+	case active.Has(api.FindingLoginsQueued) && !s.isHoldingLogins():
 		return answerPartly("logins are slow", unknownStartTime, "Logins are queueing "+on+" and may time out.")
 	case active.Has(api.FindingUserList):
 		return answerPartly("possibly not all", unknownStartTime,
@@ -277,16 +277,16 @@ func (e *evaluator) answerMailAccess(s *site) api.StatusAnswer {
 	case active.Has(api.FindingCertificateExpired):
 		return answerPartly("with a warning", unknownStartTime,
 			"Users are "+on+", which has an invalid certificate. Mail clients may reject it.")
-	case s.isPacingLogins():
-		return answerPartly("logins are paced", unknownStartTime, "Users are "+on+". Some are still waiting for HAProxy to let them in.")
+	case s.isHoldingLogins():
+		return answerPartly("logins are delayed", unknownStartTime, "Users are "+on+". Some are still waiting for HAProxy to let them in.")
 	}
 
 	text := "Mail clients connect through " + through + "."
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, " + on, Text: text}
 }
 
-func (s *site) isPacingLogins() bool {
-	return s.find(func(srv *server) bool { return srv.Has(api.FindingLoginsPaced) }) != nil
+func (s *site) isHoldingLogins() bool {
+	return s.find(func(srv *server) bool { return srv.Has(api.FindingLoginsHeld) }) != nil
 }
 
 // answerFailover answers the question of whether a site's users would still get

@@ -117,9 +117,9 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 			health: "critical", reason: "m2: Postfix is bypassing mailraft", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
-			name: "logins are paced", faults: []siteFault{reportFindings("b", api.FindingLoginsPaced)},
+			name: "logins are delayed", faults: []siteFault{reportFindings("b", api.FindingLoginsHeld)},
 			health: "degraded", reason: "m2: HAProxy is letting mail clients back in", remedy: "mx2.test mailraft status",
-			readable: "Yes, but logins are paced", failover: "Yes, to m2",
+			readable: "Yes, but logins are delayed", failover: "Yes, to m2",
 		}, {
 			name: "HAProxy is stopped", faults: []siteFault{reportFindings("b", api.FindingProxyDown)},
 			health: "degraded", reason: "m2: HAProxy is not responding", remedy: "mx2.test systemctl restart mailraft-haproxy",
@@ -223,9 +223,9 @@ func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 	}
 }
 
-func TestLoginQueueIsOnlyAWarningWhilePacing(t *testing.T) {
+func TestLoginQueueIsOnlyAWarningDuringAdmission(t *testing.T) {
 	b := admintest.NewSite(t)
-	reportFindings("a", api.FindingLoginsQueued, api.FindingLoginsPaced)(b)
+	reportFindings("a", api.FindingLoginsQueued, api.FindingLoginsHeld)(b)
 	if st := currentStatus(t, b); st.Health != "degraded" || len(st.Reasons) != 2 {
 		t.Errorf("got health %s with problems %q, want degraded with two problems", st.Health, st.Reasons)
 	}

@@ -36,7 +36,7 @@ func TestInstallersSurviveBrokenPipe(t *testing.T) {
 
 	for _, name := range []string{
 		"host init", "host join", "host replace", "host firewall", "host connect", "host reconfigure", "host pull-config",
-		"host recover", "host takeover-queue", "host queue-mirror", "host pace-logins", "host disconnect", "dovecot setup",
+		"host recover", "host takeover-queue", "host queue-mirror", "host disconnect", "dovecot setup",
 		"boundary init", "boundary join", "boundary recover", "snapshot restore",
 	} {
 		cmd := exec.Cmd{Path: self, Args: append(strings.Fields("mailraft "+name), ""), Stderr: w}

@@ -94,7 +94,6 @@ func hostCommand() *cli.Command {
 				"Mirroring is on by default. Turning it off on either server stops it in both directions.\n\n"+
 				example("mailraft host queue-mirror off"),
 			surviveHangup(oneArgument.checkBefore(setMirror))),
-		hostPaceCommand(),
 		newCommand("disconnect",
 			"revert to a single server without mailraft\n"+
 				"Run this on the passive server first, where it stops all mail services, and then on the active server. "+
@@ -216,26 +215,6 @@ func setMirror(c *cli.Context) error {
 		return usageError("the argument must be on or off")
 	}
 	return install.SetMirror(c.Context, install.Options{Screen: screen{c.App.Writer}, Out: c.App.Writer}, choice == "on")
-}
-
-func hostPaceCommand() *cli.Command {
-	return newCommand("pace-logins DURATION|off",
-		"let mail clients back in gradually after a failover or switchover\n"+
-			"Use this on both servers if logins time out when all users reconnect at once. Clients wait in HAProxy for up to DURATION "+
-			"(10s to 30m). Changing it reloads HAProxy, which disconnects its clients once.\n\n"+
-			example("mailraft host pace-logins 5m"),
-		surviveHangup(oneArgument.checkBefore(paceLogins)))
-}
-
-func paceLogins(c *cli.Context) error {
-	var period time.Duration
-	if choice := c.Args().First(); choice != "off" {
-		var err error
-		if period, err = time.ParseDuration(choice); err != nil || period < 10*time.Second || period > install.MaxPacing {
-			return usageError("the argument must be off, or a duration from 10s to 30m")
-		}
-	}
-	return install.PaceLogins(c.Context, screen{c.App.Writer}, period)
 }
 
 func serveHost(c *cli.Context) error {

@@ -162,7 +162,7 @@ const (
 	FindingUserList            FindingKind = "user-list"            // Dovecot can't list its users, though it may serve some
 	FindingLookupSlow          FindingKind = "lookup-slow"          // user lookups time out, though the user database is reachable
 	FindingLoginsQueued        FindingKind = "logins-queued"        // logins keep queueing in Dovecot, and may time out
-	FindingLoginsPaced         FindingKind = "logins-paced"         // clients are waiting in HAProxy because of "host pace-logins"
+	FindingLoginsHeld          FindingKind = "logins-held"          // admission control is holding clients in HAProxy after an activation
 	FindingUserReplication     FindingKind = "user-replication"     // MariaDB has stopped replicating from the other server
 	FindingSelfTestFailed      FindingKind = "self-test-failed"     // the self-test failed after Dovecot's settings changed
 	FindingDeletionsNotKept    FindingKind = "deletions-not-kept"   // the self-test's deleted message didn't reach Expunged

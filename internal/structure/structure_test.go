@@ -98,6 +98,7 @@ var importTable = []struct {
 	{pkg: "cmd/mailraft-hook", only: []string{"mailhost/hook"}, why: "must start within a few milliseconds"},
 	{pkg: "mailhost/dovecot", not: []string{"net/http"}, only: []string{"mailhost/sshlink", "mailhost/doveadm", "mailhost/hook", "internal"}, why: "changes settings, but no mail"},
 	{pkg: "mailhost/watchdog", only: []string{"mailhost/doveadm", "mailhost/dovecot", "mailhost/mariadb", "mailhost/postfix", "admin/api", "internal"}, why: "tries the programs of its host, and leaves the judgement to the members"},
+	{pkg: "mailhost/admission", only: []string{"mailhost/doveadm"}, why: "decides from the counts that it is given"},
 	{pkg: "mailhost/configfile", only: []string{"internal"}, why: "handles the files of one host, and knows nothing about the link"},
 	{
 		pkg: "mailhost/drift",

@@ -1,8 +1,8 @@
 // Package daemon implements mailraft-host, the service that runs on both
 // mailbox servers in a pair. It serves the SSH link between them and supervises
 // mailbox replication. Once "mailraft host connect" has been run, it also runs
-// the watchdog and the queue mirror, shares fail2ban bans, and asks for its
-// users back after a reboot.
+// the watchdog, the queue mirror and admission control, shares fail2ban bans,
+// and asks for its users back after a reboot.
 //
 // Start reading at [Serve]. [ReconcileQueue] and [HandOver] are run separately,
 // at boot and at shutdown. DESIGN.md explains how outages are kept short.
@@ -115,6 +115,7 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 	}
 	mirror.Register(ctx, methods)
 	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // can only fail if the type has no RPC methods
+	logins := o.startAdmission(ctx, hostConfig.Servers, methods)
 	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
 	go o.runFailback(ctx)
@@ -134,6 +135,7 @@ func (o Options) startHostServices(ctx context.Context, hostConfig hostconfig.Ho
 		ProxySocket:      hostconfig.ProxySocket,
 		Locate:           o.locate,
 		Send:             send,
+		IsAdmitting:      logins.IsInControl,
 		SelfTest:         func(ctx context.Context) error { return selftest.Run(ctx, doveadm.Server{}) },
 		Compare:          func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, driftServer) },
 		CompareFiles:     func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, driftServer) },

@@ -43,6 +43,9 @@ const (
 	StateDir     = "/var/lib/mailraft-host"
 	BackupDir    = StateDir + "/config-backups"       // files replaced by "host pull-config"
 	ProxySocket  = "/run/mailraft-haproxy/stats.sock" // HAProxy's stats socket, as set in HAProxyFile
+	// AdmissionSocket is where HAProxy asks the daemon for connection limits, as
+	// set in HAProxyFile.
+	AdmissionSocket = "/run/mailraft-admission.sock"
 )
 
 // Service is the systemd unit for the mailbox server's daemon (see package daemon).
@@ -73,9 +76,6 @@ type Host struct {
 	HasFilter   bool  `json:"has_filter,omitempty"` // a filter is currently configured
 
 	IsMirrorOff bool `json:"mirror_off,omitempty"` // don't replicate the Postfix queue to the peer (see package queuemirror)
-	// PacingSeconds is the period over which HAProxy lets clients in after an
-	// activation, or 0 to let them all in at once.
-	PacingSeconds int `json:"pacing_seconds,omitempty"`
 
 	// Database and Servers identify the pair, and are empty until the installer
 	// saves one. The cluster has this information too, but a compromised

@@ -1,12 +1,10 @@
 package install
 
 import (
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
@@ -39,18 +37,6 @@ func TestFailedProxyReloadRestoresTheOldFile(t *testing.T) {
 	}
 	if text, _ := system.ReadFile(hostconfig.HAProxyFile); string(text) != old {
 		t.Error("the new file is still installed")
-	}
-}
-
-func TestPacingLastsUntilItIsTurnedOff(t *testing.T) {
-	s := newJoinedServer(t, "b")
-	for _, period := range []time.Duration{5 * time.Minute, 0} {
-		s.Must(PaceLogins(t.Context(), &s.screen, period))
-		s.Must(Reconfigure(t.Context(), doveadm.Server{}, &s.screen))
-		text, _ := system.ReadFile(hostconfig.HAProxyFile)
-		if isPaced := strings.Contains(string(text), fmt.Sprintf("slowstart %.0fs", period.Seconds())); isPaced != (period > 0) {
-			t.Errorf("with a period of %v, HAProxy's configuration is:\n%s", period, text)
-		}
 	}
 }
 

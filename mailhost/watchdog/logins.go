@@ -44,31 +44,23 @@ func (c *loginCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 	return nil
 }
 
-// pacing is the state of "mailraft host pace-logins" in the local HAProxy.
-type pacing struct {
-	isActive bool // a server is in its slow start period
-	waiting  int  // clients in HAProxy's queue
-}
-
-func (w *Watchdog) countPacedClients(ctx context.Context) int { return w.queryPacing(ctx).waiting }
-
-// queryPacing returns the zero value if HAProxy doesn't answer, which checkProxy
-// reports.
-func (w *Watchdog) queryPacing(ctx context.Context) (p pacing) {
+// countHeldClients returns the number of clients that admission control is
+// holding in the local HAProxy. It returns 0 if HAProxy doesn't answer, which
+// checkProxy reports.
+func (w *Watchdog) countHeldClients(ctx context.Context) (held int) {
 	stats, _ := QueryProxy(ctx, w.ProxySocket, "show stat")
 	rows, err := csv.NewReader(strings.NewReader(stats)).ReadAll()
 	if err != nil || len(rows) == 0 {
-		return p
+		return 0
 	}
-	queue, throttle := slices.Index(rows[0], "qcur"), slices.Index(rows[0], "throttle")
-	if queue < 0 || throttle < 0 {
-		return p
+	queue := slices.Index(rows[0], "qcur")
+	if queue < 0 {
+		return 0
 	}
 
 	for _, row := range rows[1:] {
 		queued, _ := strconv.Atoi(row[queue]) // empty for a frontend
-		p.waiting += queued
-		p.isActive = p.isActive || row[throttle] != ""
+		held += queued
 	}
-	return p
+	return held
 }

@@ -32,21 +32,14 @@ func TestOnlyALastingLoginQueueIsReported(t *testing.T) {
 	})
 }
 
-func TestPacedClientsAreCountedWithoutBlamingHAProxy(t *testing.T) {
+func TestHeldClientsAreCounted(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
-	s.Locate = func(context.Context) (Site, error) { return Site{OwnAddr: "127.0.0.1", ActiveAddr: "127.0.0.1"}, nil }
-	c := &portCheck{Watchdog: s.Watchdog, settings: &settingsCheck{Watchdog: s.Watchdog}}
-
-	// The server starts with a limit of one connection, which lasts for many minutes.
-	s.startProxy("127.0.0.1", dovecot.MovedPortOffset, "disabled maxconn 10 slowstart 1h")
-	_, err := QueryProxy(t.Context(), s.ProxySocket, "enable server users/a")
-	must(t, err)
+	s.startProxy("127.0.0.1", dovecot.MovedPortOffset, "maxconn 1")
 	for range 10 {
 		conn, err := net.Dial("tcp", fmt.Sprint("127.0.0.1:", s.ports[0]))
 		must(t, err)
 		defer conn.Close()
 	}
 
-	eventually(t, "nine clients are waiting", func() bool { return c.countPacedClients(t.Context()) == 9 })
-	expect(t, "the probes wait in the queue", c.checkProxy(t.Context(), runInfo{}), "", "")
+	eventually(t, "nine clients are waiting", func() bool { return s.countHeldClients(t.Context()) == 9 })
 }

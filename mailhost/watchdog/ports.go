@@ -141,8 +141,6 @@ func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovec
 	direct := probeDirectly(ctx, site.ActiveAddr, port)
 	isUnreachable := !direct.isConnected && !errors.Is(direct.err, syscall.ECONNREFUSED)
 	switch {
-	case direct.err == nil && c.queryPacing(ctx).isActive:
-		return nil // the probe was waiting its turn
 	case direct.err == nil:
 		return fault(api.FindingProxyMisrouting, describeError(result.err)+", although the active Dovecot responds at "+site.ActiveAddr)
 	case isUnreachable && !site.isSelfActive():

@@ -76,6 +76,9 @@ type Watchdog struct {
 	Locate func(context.Context) (Site, error)
 	// Send submits a report to the local member.
 	Send func(ctx context.Context, database string, req api.ServerRequest) error
+	// IsAdmitting reports whether admission control is deliberately keeping a
+	// short queue of logins in this server's Dovecot. It may be nil.
+	IsAdmitting func() bool
 	// SelfTest tests delivery to a temporary mailbox. If it's nil, that check
 	// is disabled.
 	SelfTest func(context.Context) error
@@ -163,7 +166,7 @@ func (w *Watchdog) listChecks() []*check {
 	checks := []*check{
 		firewall,
 		newLoginCheck(api.FindingLoginsQueued, settings.countWaitingLogins),
-		newLoginCheck(api.FindingLoginsPaced, w.countPacedClients),
+		newLoginCheck(api.FindingLoginsHeld, w.countHeldClients),
 		newCheck(api.FindingDovecotSettings, settings.run),
 		newCheck(api.FindingHookBroken, settings.checkHook),
 		newSlowCheck(api.FindingNestedNamespace, w.checkNamespaces),
