@@ -11,10 +11,12 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"mailraft/admin/api"
@@ -44,7 +46,8 @@ func (c *crowd) crash(event, active string) {
 	})
 	booting.Wait()
 	log := debianHosts(c.t, "", "run", c.entrance, "--", "journalctl", "-u", "mailraft-host", "--since", fmt.Sprint("@", c.began.Unix()))
-	c.addNote("%s: the queue of logins was reported: %t.", event, strings.Contains(log, string(api.FindingLoginsQueued)))
+	c.addNote("%s: a queue of logins was reported in HAProxy: %t, and in Dovecot: %t.", event,
+		strings.Contains(log, string(api.FindingLoginsHeld)), strings.Contains(log, string(api.FindingLoginsQueued)))
 
 	var delays []time.Duration
 	var mu sync.Mutex
@@ -84,18 +87,40 @@ func (c *crowd) expectOneCore(host string) {
 	c.typeCommand(host, "taskset -p $(pgrep -x dovecot) | grep 'mask: [12]$'")
 }
 
-// expectPacing checks that most clients had to wait in host's HAProxy, and that
-// the watchdog recognized the reason.
-func (c *crowd) expectPacing(host string) {
+// slowFirstCore leaves other processes only the given percentage of the first
+// core, until stop is called. A real-time process takes the rest, because an
+// ordinary one would get less as the queue of logins grew.
+func (c *crowd) slowFirstCore(percent int) (stop func()) {
+	const spin = `for (;;) { $end = time + 0.0002 * (100 - $ARGV[0]); 1 while time < $end; sleep 0.0002 * $ARGV[0] }`
+	cmd := exec.Command("taskset", "-c", "0", "chrt", "--fifo", "1", "perl", "-MTime::HiRes=time,sleep", "-e", spin, fmt.Sprint(percent))
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Stderr = os.Stderr
+	if err := cmd.Start(); err != nil {
+		c.t.Fatal(err)
+	}
+
+	return func() {
+		_ = cmd.Process.Kill()
+		if _ = cmd.Wait(); cmd.ProcessState.Exited() {
+			c.whole.Errorf("the core wasn't slowed down: %v", cmd.ProcessState)
+		}
+	}
+}
+
+// expectAdmission checks that many clients had to wait in host's HAProxy, and
+// that the watchdog didn't take that for a fault.
+func (c *crowd) expectAdmission(host string) {
 	const longestQueue = `perl -MIO::Socket::UNIX -e '$s = IO::Socket::UNIX->new(shift); print $s "show stat\n"; print <$s>' \
 		/run/mailraft-haproxy/stats.sock | awk -F, '$1 == "users" && $2 == "BACKEND" { print $4 }'`
-	if queued, _ := strconv.Atoi(strings.TrimSpace(c.typeCommand(host, longestQueue))); queued < len(c.sessions)/2 {
+	if queued, _ := strconv.Atoi(strings.TrimSpace(c.typeCommand(host, longestQueue))); queued < len(c.sessions)/4 {
 		c.whole.Errorf("at most %d clients were queued in HAProxy", queued)
 	}
 
 	log := c.typeCommand(host, fmt.Sprint("journalctl --no-pager -u mailraft-host --since @", c.began.Unix()))
-	if strings.Contains(log, string(api.FindingProxyMisrouting)) || !strings.Contains(log, string(api.FindingLoginsPaced)) {
-		c.whole.Errorf("the watchdog should have reported pacing, and no fault in HAProxy:\n%s", log)
+	for _, kind := range []api.FindingKind{api.FindingProxyMisrouting, api.FindingLoginsQueued} {
+		if strings.Contains(log, string(kind)) {
+			c.whole.Errorf("the watchdog reported %s:\n%s", kind, log)
+		}
 	}
 }
 
@@ -146,8 +171,15 @@ func (p *mailClient) timeArrival(number int, hosts ...string) time.Duration {
 // listFiles returns the user's message files on host, by message number.
 func (p *mailClient) listFiles(host string) map[int][]string {
 	dir := cmp.Or(os.Getenv("DEBIAN_HOSTS_DIR"), "/var/tmp/debian-hosts")
-	// The pattern matches INBOX and FolderN.
-	return mailuser.ListMaildir(fmt.Sprintf("%s/%s/disk/var/vmail/%s/Maildir/.[IF]*", dir, host, p.user))
+	maildir := fmt.Sprintf("%s/%s/disk/var/vmail/%s/Maildir", dir, host, p.user)
+
+	// The pattern matches INBOX and FolderN. With Dovecot 2.3, the inbox is the
+	// Maildir itself.
+	files := mailuser.ListMaildir(maildir + "/.[IF]*")
+	for number, paths := range mailuser.ListMaildir(maildir) {
+		files[number] = append(files[number], paths...)
+	}
+	return files
 }
 
 // auditStandby checks that a standby that's reported as in sync has every

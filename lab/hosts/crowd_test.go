@@ -25,6 +25,9 @@ import (
 var (
 	isCrowdLarge = flag.Bool("large", false, "run TestCrowd as a benchmark with largeCrowd")
 	crowdSize    = flag.Int("users", 0, "number of users in TestCrowd, if not the usual one")
+	crowdEvents  = flag.String("events", "restart,switchover,reboot,power,one-core", "events that TestCrowd runs")
+	corePercent  = flag.Int("core-percent", 100, "share of its core that the survivor gets in TestCrowd's one-core event")
+	hasAdmission = flag.Bool("admission", true, "leave admission control enabled in TestCrowd")
 )
 
 // A crowdShape describes a site's users.
@@ -41,7 +44,7 @@ var (
 
 const clientTimeout, reconnectDelay = 100 * time.Second, time.Second
 
-// TestCrowdOnDebian13 has every user reconnect at once after a switchover, a
+// TestCrowd has every user reconnect at once after a switchover, a
 // reboot and a power failure. Their passwords must still work, their mail and
 // UIDs must be intact, and the load must not cause another failover. Timings
 // aren't asserted. They're printed, with a plain Dovecot restart as the
@@ -49,8 +52,22 @@ const clientTimeout, reconnectDelay = 100 * time.Second, time.Second
 // docs/development/measurements.md.
 //
 // With -large, it takes up to two hours and needs an otherwise idle machine.
-func TestCrowdOnDebian13(t *testing.T) {
-	t.Setenv("DEBIAN_RELEASE", "trixie")
+// To see what admission control prevents, slow the survivor down until logins
+// take over 90 seconds in total, and compare with -admission=false:
+//
+//	-events=one-core -users=300 -core-percent=25
+func TestCrowdOnDebian12(t *testing.T) { runCrowd(t, "bookworm") }
+func TestCrowdOnDebian13(t *testing.T) { runCrowd(t, "trixie") }
+
+func runCrowd(t *testing.T, release string) {
+	events := strings.Split(*crowdEvents, ",")
+	for _, event := range events {
+		if all := flag.Lookup("events").DefValue; !slices.Contains(strings.Split(all, ","), event) {
+			t.Fatalf("unknown event %q; choose from %s", event, all)
+		}
+	}
+
+	t.Setenv("DEBIAN_RELEASE", release)
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {
 		return
@@ -63,12 +80,14 @@ func TestCrowdOnDebian13(t *testing.T) {
 
 	s := newSite(t)
 	s.build()
-	c := newCrowd(s)
+	c := newCrowd(s, release == "bookworm")
 	defer func() { fmt.Print("\n" + c.table + "\n" + c.notes) }()
 
 	disconnect := c.connect("host1")
 	c.audit()
-	c.measure("Dovecot restart without mailraft", func() { s.typeCommand("host1", "systemctl restart dovecot") })
+	if slices.Contains(events, "restart") {
+		c.measure("Dovecot restart without mailraft", func() { s.typeCommand("host1", "systemctl restart dovecot") })
+	}
 	disconnect()
 
 	// This is "Seed large Maildirs with rsync" in docs/install/behind-postfix.md, with tar in place of rsync.
@@ -81,31 +100,48 @@ func TestCrowdOnDebian13(t *testing.T) {
 	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox carl@example.org")
 	s.typeCommand("host1", "systemctl show --property=TasksMax dovecot | grep infinity")
 
-	c.survive(switchover, 1, func(_, survivor string) {
-		c.measure("Switchover", func() { s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor)) })
-	})
-	c.survive(ordinaryReboot, 2, func(active, _ string) {
-		c.measure("Reboot", func() { debianHosts(s.t, "", "stop", active) })
-		c.measure("Failback after the reboot", func() {
-			debianHosts(s.t, "", "start", active)
-			s.awaitActive(copyOn(active))
+	if slices.Contains(events, "switchover") {
+		c.survive(switchover, 1, func(_, survivor string) {
+			c.measure("Switchover", func() { s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor)) })
 		})
-		log := s.typeCommand(active, "journalctl --no-pager -o short-precise --boot=-1 -u mailraft-handover")
-		if s.t.Log(log); !strings.Contains(log, "switchover completed") {
-			t.Error("the handover has failed")
-		}
-	})
-	c.survive(powerFailure, 1, func(active, _ string) { c.crash("Power failure", active) })
-
-	for _, host := range s.mailboxHosts() {
-		s.typeCommand(host, page.Read(t, "install/sizing").Block("pace-logins"))
 	}
-	c.survive("One core per server", 1, func(active, survivor string) {
-		c.giveOneCoreEach(active, survivor)
-		c.crash("Power failure, one core per server, paced", active)
-		c.expectOneCore(active)
-		c.expectPacing(survivor)
+	if slices.Contains(events, "reboot") {
+		c.survive(ordinaryReboot, 2, c.reboot)
+	}
+	if slices.Contains(events, "power") {
+		c.survive(powerFailure, 1, func(active, _ string) { c.crash("Power failure", active) })
+	}
+	if slices.Contains(events, "one-core") {
+		c.survive("One core per server", 1, c.crashWithOneCore)
+	}
+}
+
+func (c *crowd) reboot(active, _ string) {
+	c.measure("Reboot", func() { debianHosts(c.t, "", "stop", active) })
+	c.measure("Failback after the reboot", func() {
+		debianHosts(c.t, "", "start", active)
+		c.awaitActive(copyOn(active))
 	})
+
+	log := c.typeCommand(active, "journalctl --no-pager -o short-precise --boot=-1 -u mailraft-handover")
+	if c.t.Log(log); !strings.Contains(log, "switchover completed") {
+		c.whole.Error("the handover has failed")
+	}
+}
+
+func (c *crowd) crashWithOneCore(active, survivor string) {
+	c.giveOneCoreEach(active, survivor)
+	event := "Power failure, one core per server"
+	if *corePercent < 100 {
+		event += fmt.Sprintf(", slowed to %d%%", *corePercent)
+		defer c.slowFirstCore(*corePercent)()
+	}
+
+	c.crash(event, active)
+	c.expectOneCore(active)
+	if *hasAdmission {
+		c.expectAdmission(survivor)
+	}
 }
 
 // A crowd simulates an office full of users and tabulates their login delays.
@@ -147,7 +183,7 @@ type mailClient struct {
 }
 
 // newCrowd adds the users to both servers and creates their mail on the first.
-func newCrowd(s *site) *crowd {
+func newCrowd(s *site, isDovecot23 bool) *crowd {
 	const header = "| Event | Failed login attempts | Half logged in | All logged in | CPU time per user | Longest mail delay |\n" +
 		"|---|--:|--:|--:|--:|--:|\n"
 	c := &crowd{site: s, crowdShape: smallCrowd, whole: s.t, table: header, failedLogins: map[string]int{}}
@@ -156,18 +192,24 @@ func newCrowd(s *site) *crowd {
 	if *isCrowdLarge {
 		c.crowdShape, limits = largeCrowd, page.Read(s.t, "install/sizing").Block("default_client_limit")
 	}
+	if isDovecot23 {
+		limits = strings.Replace(limits, "restart_request_count = unlimited", "service_count = 0", 1)
+	}
 	c.users = cmp.Or(*crowdSize, c.users)
 
 	oldMail := mailuser.Record{}
 	script := "set -e; mkdir -p model/Maildir; cd model/Maildir\n"
 	for n := range c.folders {
-		folder := fmt.Sprint("Folder", n)
-		if n == 0 {
-			folder = "INBOX" // with the settings of this site, it has a directory like other folders
+		folder, dir := fmt.Sprint("Folder", n), fmt.Sprint(".Folder", n)
+		switch {
+		case n == 0 && isDovecot23:
+			folder, dir = "INBOX", "."
+		case n == 0:
+			folder, dir = "INBOX", ".INBOX" // with the settings of this site, it has a directory like other folders
 		}
-		script += "mkdir -p ." + folder + "/{cur,new,tmp}\n"
+		script += "mkdir -p " + dir + "/{cur,new,tmp}\n"
 		for range c.messagesInFolder {
-			script += fmt.Sprintf("printf 'Subject: #%d\\n\\nHello\\n' >.%s/cur/%[1]d.old:2,\n", len(oldMail), folder)
+			script += fmt.Sprintf("printf 'Subject: #%d\\n\\nHello\\n' >%s/cur/%[1]d.old:2,\n", len(oldMail), dir)
 			oldMail[len(oldMail)] = mailuser.Expectation{Places: mailuser.In(folder)}
 		}
 	}
@@ -217,6 +259,9 @@ func (c *crowd) survive(name disruption, activations uint64, event func(active, 
 			}
 		}
 
+		if !*hasAdmission {
+			c.typeCommand(survivor, "rm -f /run/mailraft-admission.sock") // HAProxy lifts the limit
+		}
 		before := c.readActivation()
 		began := time.Now()
 		event(active, survivor)

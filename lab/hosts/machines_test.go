@@ -47,7 +47,8 @@ func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	}
 	cmd := exec.Command("./debian-hosts", "run", "client", "--", os.Args[0], "-test.run="+pattern, "-test.v", "-test.count=1")
 	cmd.Args = append(cmd.Args, fmt.Sprint("-runs=", *downtimeRuns), fmt.Sprint("-logins=", *loginRate), fmt.Sprint("-users=", *crowdSize))
-	cmd.Args = append(cmd.Args, fmt.Sprint("-large=", *isCrowdLarge))
+	cmd.Args = append(cmd.Args, fmt.Sprint("-large=", *isCrowdLarge), "-events="+*crowdEvents)
+	cmd.Args = append(cmd.Args, fmt.Sprint("-core-percent=", *corePercent), fmt.Sprint("-admission=", *hasAdmission))
 	cmd.Env = append(os.Environ(), mark+"="+dir)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	if err := cmd.Run(); err != nil {
