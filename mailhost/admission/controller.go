@@ -73,7 +73,7 @@ type Controller struct {
 }
 
 // IsInControl reports whether admission is under way and is keeping Dovecot's
-// queue near the window. Such a queue is no cause for alarm.
+// queue moving and near the window. Such a queue is no cause for alarm.
 func (c *Controller) IsInControl() bool {
 	at := c.controlledAt.Load()
 	return at != nil && time.Since(*at) < maxStall
@@ -134,7 +134,7 @@ func (c *Controller) applyLoad(proxy proxyState, load Load, now time.Time) int {
 
 	// Clients only count once they've authenticated, so the queue can overshoot.
 	const maxOvershoot = 8
-	if load.Waiting <= maxOvershoot*load.window() {
+	if hasLoginFinished && load.Waiting <= maxOvershoot*load.window() {
 		c.controlledAt.Store(&now)
 	}
 	return max(proxy.connections+load.window()-load.Waiting, 1) // zero would mean no limit

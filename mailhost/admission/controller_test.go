@@ -163,13 +163,19 @@ func TestFailedSourceEndsAdmission(t *testing.T) {
 
 func TestOnlyAShortQueueIsUnderControl(t *testing.T) {
 	runActivated(t, func(f *fixture) {
+		f.proxy.queued, f.load.Waiting = 0, 20
+		if f.poll(); f.IsInControl() {
+			t.Error("in control although no login has finished")
+		}
+		f.load.Waiting--
 		if f.poll(); !f.IsInControl() {
-			t.Error("not in control at the start")
+			t.Error("not in control after a login")
 		}
 		if time.Sleep(maxStall); f.IsInControl() {
 			t.Error("in control although HAProxy has stopped polling")
 		}
 
+		f.proxy.queued = 1000
 		for _, f.load.Waiting = range []int{1000, 999} {
 			if f.poll(); f.IsInControl() {
 				t.Errorf("in control with %d logins waiting", f.load.Waiting)

@@ -44,6 +44,30 @@ func (c *loginCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 	return nil
 }
 
+// loginQueues divides the waiting clients into those that admission control
+// accounts for, and the rest. Each is counted once, so that logins that stall
+// during admission can't go unreported.
+type loginQueues struct {
+	inDovecot, inProxy func(context.Context) int
+	isAdmitting        func() bool // may be nil
+}
+
+func (q loginQueues) countExpected(ctx context.Context) int {
+	if q.isDovecotControlled() {
+		return q.inProxy(ctx) + q.inDovecot(ctx)
+	}
+	return q.inProxy(ctx)
+}
+
+func (q loginQueues) countUnexpected(ctx context.Context) int {
+	if q.isDovecotControlled() {
+		return 0
+	}
+	return q.inDovecot(ctx)
+}
+
+func (q loginQueues) isDovecotControlled() bool { return q.isAdmitting != nil && q.isAdmitting() }
+
 // countHeldClients returns the number of clients that admission control is
 // holding in the local HAProxy. It returns 0 if HAProxy doesn't answer, which
 // checkProxy reports.

@@ -32,6 +32,16 @@ func TestOnlyALastingLoginQueueIsReported(t *testing.T) {
 	})
 }
 
+func TestAdmissionDoesNotHideDovecotsQueue(t *testing.T) {
+	count := func(n int) func(context.Context) int { return func(context.Context) int { return n } }
+	for isAdmitting, want := range map[bool][2]int{true: {120, 0}, false: {100, 20}} {
+		q := loginQueues{inDovecot: count(20), inProxy: count(100), isAdmitting: func() bool { return isAdmitting }}
+		if got := [2]int{q.countExpected(t.Context()), q.countUnexpected(t.Context())}; got != want {
+			t.Errorf("admitting: %t; got %v expected and unexpected clients, want %v", isAdmitting, got, want)
+		}
+	}
+}
+
 func TestHeldClientsAreCounted(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	s.startProxy("127.0.0.1", dovecot.MovedPortOffset, "maxconn 1")

@@ -150,11 +150,7 @@ func (c *settingsCheck) isDovecotRunning(ctx context.Context) bool {
 	return c.loadInstance(ctx).IsRunning()
 }
 
-// countWaitingLogins ignores the queue that admission control maintains.
 func (c *settingsCheck) countWaitingLogins(ctx context.Context) int {
-	if c.IsAdmitting != nil && c.IsAdmitting() {
-		return 0
-	}
 	return c.loadInstance(ctx).CountWaitingLogins()
 }
 

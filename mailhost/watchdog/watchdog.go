@@ -163,10 +163,12 @@ func (w *Watchdog) listChecks() []*check {
 	firewall := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
 	firewall.isImmediate = true
 
+	queues := loginQueues{inDovecot: settings.countWaitingLogins, inProxy: w.countHeldClients, isAdmitting: w.IsAdmitting}
+
 	checks := []*check{
 		firewall,
-		newLoginCheck(api.FindingLoginsQueued, settings.countWaitingLogins),
-		newLoginCheck(api.FindingLoginsHeld, w.countHeldClients),
+		newLoginCheck(api.FindingLoginsQueued, queues.countUnexpected),
+		newLoginCheck(api.FindingLoginsHeld, queues.countExpected),
 		newCheck(api.FindingDovecotSettings, settings.run),
 		newCheck(api.FindingHookBroken, settings.checkHook),
 		newSlowCheck(api.FindingNestedNamespace, w.checkNamespaces),
