@@ -17,6 +17,7 @@ func TestLoggedErrorFailsACommandOnAConnection(t *testing.T) {
 		exitCode   int
 	}{
 		{reply: "a\t\n+\n", log: warning},
+		{reply: "a\t\n+\n", log: "\x02save: msgid=<Error: 1@example.org>\n"},
 		{reply: "a\t\n+\n", log: failure, hasFailed: true},
 		{reply: "\n-NOUSER\n", log: failure, hasFailed: true, exitCode: ExitUnknownUser},
 		{reply: "\n-TEMPFAIL\n", log: failure, hasFailed: true},
