@@ -1,9 +1,11 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -124,7 +126,11 @@ func (j *job) copyToActive(ctx context.Context, messages copies, target string) 
 	if err := j.transfer(ctx, byCopyWithoutTombstones, staging, buildQueries(messages)...); err != nil {
 		return err
 	}
-	if _, err := j.runSync(ctx, j.passive, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true, OnlyFolder: staging}); err != nil {
+	staged, err := j.clientOn(j.passive).Status(ctx, staging)
+	if err != nil || len(staged) != 1 {
+		return cmp.Or(err, fmt.Errorf("folder %s has disappeared from the passive server", staging))
+	}
+	if _, err := j.runSync(ctx, j.passive, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true, OnlyFolder: staged[0]}); err != nil {
 		return err
 	}
 

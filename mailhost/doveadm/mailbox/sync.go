@@ -22,7 +22,7 @@ type SyncOptions struct {
 	ReturnsState bool
 	State        string // with ReturnsState, the state from the previous sync, or ""
 
-	OnlyFolder  string // if set, sync only this folder
+	OnlyFolder  Folder // if set, sync only the folder with this name and GUID
 	ReuseFolder string // if set, a destination folder to copy messages from instead of resending them
 
 	// IsShort allows the sync to use a pooled connection to Dovecot's doveadm
@@ -51,7 +51,8 @@ func (c Client) Sync(ctx context.Context, opts SyncOptions) (state string, err e
 	add(opts.IsReverse, "-R")
 	add(opts.ComparesAll, "-f")
 	add(opts.ReturnsState, "-s", opts.State)
-	add(opts.OnlyFolder != "", "-m", opts.OnlyFolder)
+	// Given only a name that starts with "INBOX.", doveadm syncs INBOX too.
+	add(opts.OnlyFolder != Folder{}, "-m", opts.OnlyFolder.Name, "-g", opts.OnlyFolder.GUID)
 	add(opts.ReuseFolder != "", "-a", opts.ReuseFolder)
 	add(opts.IdleTimeout != 0, "-T", fmt.Sprintf("%.0f", opts.IdleTimeout.Seconds()))
 
