@@ -3,6 +3,7 @@ package mailbox
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -143,9 +144,12 @@ func (c Client) AddFlags(ctx context.Context, q Query, flags string) error {
 // version ignores the other's name, so we don't need to know which is running.
 // The version can differ between the servers, and can change in an upgrade
 // while the service is running.
+//
+// Without a quota root, Dovecot 2.3 only initializes the quota plugin if there's
+// a limit on message size. The trash plugin logs an error unless it does.
 const (
 	noTombstones = "-o plugin/lazy_expunge= -o */lazy_expunge_mailbox= "
-	ignoreQuota  = "-o plugin/quota= -o quota_ignore=yes "
+	ignoreQuota  = "-o plugin/quota= -o plugin/quota_max_mail_size=1T -o quota_ignore=yes "
 )
 
 // Expunge removes the messages that match q. Dovecot keeps a copy of each,
@@ -166,12 +170,13 @@ func (c Client) Purge(ctx context.Context) error { return c.run(ctx, "purge") }
 // Transfer holds the options for Client.Transfer. The zero value copies the messages.
 type Transfer struct {
 	IsMove          bool
-	IgnoresQuota    bool
+	IgnoresQuota    bool // neither enforce the quota nor update its usage
 	SkipsTombstones bool // don't leave tombstones when moving
 }
 
-// Transfer copies or moves the messages that match q to folder. If that fails,
-// it tries to create the folder and retries once.
+// Transfer copies or moves the messages that match q to folder, which it creates
+// if necessary. Dovecot keeps the copies that it made before an error, so the
+// caller must check which are missing before it tries again.
 func (c Client) Transfer(ctx context.Context, opts Transfer, q Query, folder string) error {
 	command := "copy"
 	if opts.IsMove {
@@ -184,9 +189,16 @@ func (c Client) Transfer(ctx context.Context, opts Transfer, q Query, folder str
 		command = ignoreQuota + command
 	}
 
-	if c.run(ctx, command, q.commandArgs(folder)...) == nil {
+	err := c.run(ctx, command, q.commandArgs(folder)...)
+	if err == nil {
 		return nil
 	}
-	_ = c.Create(ctx, folder) // the retry will report any real problem
+
+	// If the folder can be created, it didn't exist, so nothing was copied.
+	if createErr := c.Create(ctx, folder); doveadm.HasExitCode(createErr, doveadm.ExitNameTaken) {
+		return err
+	} else if createErr != nil {
+		return errors.Join(createErr, err)
+	}
 	return c.run(ctx, command, q.commandArgs(folder)...)
 }
