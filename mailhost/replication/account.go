@@ -197,9 +197,14 @@ var (
 
 // transfer moves or copies the messages selected by each query to folder, on
 // the same server.
-func (a *mailAccess) transfer(ctx context.Context, opts mailbox.Transfer, folder string, queries ...query) error {
+func (j *job) transfer(ctx context.Context, opts mailbox.Transfer, folder string, queries ...query) error {
 	for _, q := range queries {
-		if err := a.clientOn(q.side).Transfer(ctx, opts, q.Query, folder); err != nil {
+		if opts.IgnoresQuota {
+			if err := j.invalidateQuota(q.side); err != nil {
+				return err
+			}
+		}
+		if err := j.clientOn(q.side).Transfer(ctx, opts, q.Query, folder); err != nil {
 			return err
 		}
 	}

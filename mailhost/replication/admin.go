@@ -131,6 +131,15 @@ func (j *job) handleAdminRequest(ctx context.Context) (err error) {
 		}
 	}
 
+	// Mail that the active server lost may still count toward the quota. Correct
+	// that first, or new mail could bounce while a recovery adds it again.
+	if action != ListMissing {
+		if err := j.invalidateQuota(j.active); err != nil {
+			return j.failAnyAdminRequest(ctx, err)
+		}
+		j.recalculateQuotas(ctx)
+	}
+
 	var result Answer
 	switch action {
 	case RecoverMissing:

@@ -75,6 +75,8 @@ type checkpoint struct {
 	MergeAttempts  mergeAttempts  `json:"Merging"` // since the last verified push; see merge_guard.go
 
 	HasStaleSubscriptions bool `json:"HasStaleSubscriptions"` // the last push couldn't replicate the folder subscriptions
+	// HasStaleQuota marks the servers whose quota usage must be recalculated (see quota.go).
+	HasStaleQuota [2]bool `json:"HasStaleQuota"`
 
 	// UID bump tracking (see marker.go). FirstActivation is the activation of
 	// the mailbox's first job. A delivery in that activation doesn't imply a

@@ -73,23 +73,23 @@ func (m message) isVisible() bool { return m.duplicateEntry().IsVisible() }
 //
 // A message can need several steps, each of which changes the mailbox. Every
 // pass therefore starts with a new listing and applies one step per message.
-func (a *mailAccess) deduplicate(ctx context.Context, sides []Side, maxAge time.Duration) (copies, error) {
+func (j *job) deduplicate(ctx context.Context, sides []Side, maxAge time.Duration) (copies, error) {
 	const (
 		maxSteps  = 10 // per message; the next sync picks up the rest
 		batchSize = 20 // duplicated messages at a time; bounds the window for races with the user
 	)
 
 	for pass := 0; ; pass++ {
-		all, err := a.fetchRecent(ctx, sides, maxAge)
+		all, err := j.fetchRecent(ctx, sides, maxAge)
 		if err != nil || pass == maxSteps {
 			return all, err
 		}
 
 		hasChanged := false
 		for batch := range slices.Chunk(findDuplicates(all), batchSize) {
-			steps, err := a.confirmSteps(ctx, batch)
+			steps, err := j.confirmSteps(ctx, batch)
 			if err == nil {
-				err = a.applySteps(ctx, steps)
+				err = j.applySteps(ctx, steps)
 			}
 			if err != nil {
 				return nil, err
@@ -153,19 +153,19 @@ func (a *mailAccess) confirmSteps(ctx context.Context, batch []copies) (steps []
 // applySteps carries out steps, each of which must be for a different message.
 // It's safe to interrupt, because the losers stay visible until the last
 // command, by which time the keepers have their flags and folder.
-func (a *mailAccess) applySteps(ctx context.Context, steps []step) error {
+func (j *job) applySteps(ctx context.Context, steps []step) error {
 	// Group the keepers so that each command handles many messages.
 	var losers copies
 	byFlags, byFolder := map[string]copies{}, map[string]copies{}
 	for _, s := range steps {
-		a.Logger.Info("removing duplicate message", "mailbox", a.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
+		j.Logger.Info("removing duplicate message", "mailbox", j.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
 		losers = append(losers, s.loser...)
 		for _, m := range s.keeper {
 			if flags := s.missingFlags(m); flags != "" {
 				byFlags[flags] = append(byFlags[flags], m)
 			}
 			if s.folder != "" {
-				folder, err := a.resolveFolder(ctx, s, m.side)
+				folder, err := j.resolveFolder(ctx, s, m.side)
 				if err != nil {
 					return err
 				}
@@ -177,19 +177,19 @@ func (a *mailAccess) applySteps(ctx context.Context, steps []step) error {
 	}
 
 	for _, flags := range slices.Sorted(maps.Keys(byFlags)) {
-		if err := a.addFlags(ctx, byFlags[flags], flags); err != nil {
+		if err := j.addFlags(ctx, byFlags[flags], flags); err != nil {
 			return err
 		}
 	}
 	for _, folder := range slices.Sorted(maps.Keys(byFolder)) {
-		if err := a.transfer(ctx, byMove, folder, buildQueries(byFolder[folder])...); err != nil {
+		if err := j.transfer(ctx, byMove, folder, buildQueries(byFolder[folder])...); err != nil {
 			return err
 		}
 	}
-	if err := a.addFlags(ctx, losers, mail.DuplicateKeyword); err != nil {
+	if err := j.addFlags(ctx, losers, mail.DuplicateKeyword); err != nil {
 		return err
 	}
-	return a.transfer(ctx, byMove, a.Expunged, buildQueries(losers)...)
+	return j.transfer(ctx, byMove, j.Expunged, buildQueries(losers)...)
 }
 
 // resolveFolder returns the name that s.folder has on the given side. It differs

@@ -66,6 +66,9 @@ func (j *job) run(ctx context.Context) error {
 	// that now, because synchronize starts by clearing the recorded ones.
 	isRoutineCheck := j.matchesRecordedFingerprints()
 	err := j.explainAccountError(ctx, j.synchronize(ctx))
+	if !j.IsSwitching { // users are locked out during a switchover
+		j.recalculateQuotas(ctx)
+	}
 
 	// If a routine check failed, put the fingerprints back, because the files
 	// haven't changed since they were last in sync. For a disabled account,

@@ -69,9 +69,9 @@ func (j *job) quarantine(ctx context.Context, lost copies) error {
 // hideMessages moves or copies each message, as specified by how, to a hidden
 // folder on the same server. The folder's name is prefix followed by the
 // original folder's GUID.
-func (a *mailAccess) hideMessages(ctx context.Context, how mailbox.Transfer, prefix string, messages copies) error {
+func (j *job) hideMessages(ctx context.Context, how mailbox.Transfer, prefix string, messages copies) error {
 	for origin, group := range messages.groupBy(message.originGUID) {
-		if err := a.transfer(ctx, how, prefix+origin, buildQueries(group)...); err != nil {
+		if err := j.transfer(ctx, how, prefix+origin, buildQueries(group)...); err != nil {
 			return err
 		}
 	}

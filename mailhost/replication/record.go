@@ -76,6 +76,8 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 // user's folder subscriptions.
 func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptions = isStale }
 
+func (c *checkpoint) setStaleQuota(s Side, isStale bool) { c.HasStaleQuota[s] = isStale }
+
 // recordMergeAttempt counts a merge attempt. extraCopies comes from
 // countExtraCopies.
 func (c *checkpoint) recordMergeAttempt(extraCopies int) {

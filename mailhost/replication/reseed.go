@@ -147,6 +147,10 @@ func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 		return err
 	}
 
+	if err := j.invalidateQuota(j.passive); err != nil {
+		return err
+	}
+
 	j.Logger.Warn("archiving damaged mailbox on the passive server before reseeding", "mailbox", j.user)
 	j.meter.HasArchived.Store(true)
 	paths, err := j.clientOn(j.passive).Archive(ctx)
@@ -160,5 +164,9 @@ func (j *job) archivePassive(ctx context.Context, activeStatus status) error {
 	}
 
 	j.checkpoint.recordArchive(activeStatus, time.Now())
-	return j.save()
+	if err := j.save(); err != nil {
+		return err
+	}
+	j.recalculateQuotas(ctx) // there could be a failover before the push ends
+	return nil
 }

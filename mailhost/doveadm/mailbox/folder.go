@@ -219,6 +219,17 @@ func (c Client) ReadQuota(ctx context.Context) (limit Number, err error) {
 	return limit, err
 }
 
+// RecalculateQuota sets the user's recorded quota usage to that of the mail
+// that's there. It does nothing if the user has no quota root, or doveadm
+// doesn't load the plugin.
+func (c Client) RecalculateQuota(ctx context.Context) error {
+	err := c.run(ctx, "quota recalc")
+	if doveadm.HasExitCode(err, doveadm.ExitNotFound) || doveadm.HasExitCode(err, doveadm.ExitUsage) {
+		return nil
+	}
+	return err
+}
+
 // PathKind selects one of a folder's directories.
 type PathKind string
 
