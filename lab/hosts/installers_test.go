@@ -76,8 +76,9 @@ func listInstallers(guide *page.Page) []installer {
 }
 
 // TestInstallers adds mailraft to each setup in docs/install/installers.md,
-// takes the first server down for a while, and then uninstalls. Throughout,
-// Anna must have each message exactly once, in the right folder.
+// takes the first server down for a while, repairs Anna's mailbox, and then
+// uninstalls. Throughout, Anna must have each message exactly once, in the right
+// folder.
 func TestInstallers(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {
@@ -95,6 +96,8 @@ func TestInstallers(t *testing.T) {
 			s.expectMatchingFiles()
 			s.loseFirstServer()
 			s.expectMatchingFiles()
+			s.reseedPassiveMailbox()
+			s.recoverActiveMailbox()
 			s.uninstall()
 		})
 	}
@@ -193,7 +196,7 @@ func (s *installedSite) install() {
 	s.typeOnServers("truncate -s 0 " + errorLog) // the installation has restarted Dovecot
 
 	s.use("host2", "passive")
-	s.expectQuotaIgnoresDeletedMail("host1")
+	s.expectQuotaUsage("host1")
 	if s.tryFeature != nil {
 		s.tryFeature(s, "host1")
 	}
@@ -459,17 +462,6 @@ func (s *installedSite) sortJunk(host, tag string) {
 	}
 }
 
-func (s *installedSite) expectQuotaIgnoresDeletedMail(active string) {
-	s.t.Helper()
-	if s.hasSystemUsers {
-		return
-	}
-	usage := s.typeCommand(active, "doveadm -f tab quota get -u anna@example.org")
-	if !strings.Contains(usage, fmt.Sprintf("MESSAGE\t%d\t", len(s.mail))) {
-		s.t.Errorf("Anna has %d messages, but her quota usage is:\n%s", len(s.mail), usage)
-	}
-}
-
 // expectMail waits until Anna has exactly the expected mail. It ignores
 // Expunged, which she only sees after mailraft is uninstalled.
 func (s *installedSite) expectMail(host string) {
@@ -514,13 +506,15 @@ func readUIDs(c *mailuser.Session, folder string) (map[string][]imap.UID, error)
 	return uids, err
 }
 
-func (s *installedSite) runAsAnna(host string, run func(*mailuser.Session) error) error {
-	name := "anna@example.org"
+func (s *installedSite) annasLogin() string {
 	if s.hasSystemUsers {
-		name = "anna"
+		return "anna"
 	}
+	return "anna@example.org"
+}
 
-	c, err := imapServer(host).LogIn(name)
+func (s *installedSite) runAsAnna(host string, run func(*mailuser.Session) error) error {
+	c, err := imapServer(host).LogIn(s.annasLogin())
 	if err != nil {
 		return err
 	}
