@@ -68,7 +68,7 @@ type MissingMessage struct {
 	Received   time.Time
 	From       string
 	Subject    string
-	IsAccepted bool // an administrator has accepted the loss
+	IsAccepted bool // an administrator has accepted the loss, or it was from a shared folder
 }
 
 // handleAdminRequest carries out the pending admin request, if any. A job calls

@@ -107,7 +107,11 @@ type checkpoint struct {
 
 	// Counts of messages that vanished from the active server (see quarantine.go).
 	Quarantined    int `json:"Quarantined"` // awaiting an administrator's decision
-	AcceptedLosses int `json:"Accepted"`    // still retained after an administrator accepted the loss
+	AcceptedLosses int `json:"Accepted"`    // still retained after the loss was accepted
+
+	// The latest run of disappearances from shared folders (see expected.go).
+	Vanished   int       `json:"Vanished"` // messages; a retry can count them again
+	VanishedAt time.Time `json:"VanishedAt"`
 
 	// Inventory lets us notice that both servers have lost the mail (see wipe.go).
 	Inventory inventory `json:"Inventory"`

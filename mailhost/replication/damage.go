@@ -12,7 +12,7 @@ import (
 // package loss, which distinguishes lost mail from deleted mail. A real move or
 // deletion normally creates a new copy, either in another folder or as a
 // tombstone, so a message that disappears without one is presumed lost (see
-// isLossExpected for the exceptions).
+// expected.go for the exceptions).
 //
 // Throughout, all lists the copies on both servers, including tombstones. A key
 // that occurs twice in all is on both servers.
@@ -28,6 +28,7 @@ type findings struct {
 	isRolledBack   [2]bool
 	passiveOnly    copies // new mail on the passive server that the active server never had
 	filedOnPassive copies // unreplicated moves and copies, as the passive server's entries in the target folders
+	vanishedShared copies // mail that's missing from the active server's shared folders, and isn't in lost
 	// isExpungedOnPassive is set if someone has used doveadm to remove mail from
 	// the passive server since it was in sync in that role.
 	isExpungedOnPassive bool

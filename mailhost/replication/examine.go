@@ -100,7 +100,9 @@ func (j *job) examine(ctx context.Context, initial statusBySide, shouldScan bool
 		found.lost[j.passive] = found.lost[j.passive].without(func(m message) bool { return slices.Contains(purged, m.Folder) })
 	}
 	if !found.isRolledBack[j.active] {
-		found.lost[j.active] = j.excludeExpectedLosses(ctx, latest, found.lost[j.active])
+		if found.lost[j.active], found.vanishedShared, err = j.excludeExpectedLosses(ctx, latest, found.lost[j.active]); err != nil {
+			return found, err
+		}
 	}
 	return found, j.noteExpectedLosses(missing.except(slices.Concat(found.lost[:]...)))
 }

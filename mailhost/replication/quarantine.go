@@ -23,7 +23,7 @@ import (
 
 const (
 	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // awaiting review; never expired or trimmed to the quota
-	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // loss accepted by an admin; expires after acceptedRetention
+	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // loss accepted by an admin or by keepMassDisappearance; expires
 
 	// unknownOrigin replaces the GUID in a quarantine folder's name if the
 	// original folder is unknown. Such mail is restored to INBOX.
@@ -198,67 +198,4 @@ func excludePresent(candidates, present copies, targetFolder func(message) strin
 		}
 	}
 	return missing
-}
-
-// excludeExpectedLosses filters lost, dropping messages from folders where mail
-// can legitimately disappear without a tombstone. lost holds the passive
-// server's copies of the messages that the active server is missing, and now is
-// the current status of both servers.
-func (j *job) excludeExpectedLosses(ctx context.Context, now statusBySide, lost copies) copies {
-	if len(lost) == 0 {
-		return nil
-	}
-
-	purgedFolders := j.ListPurgedFolders()
-	atLastPush := j.checkpoint.Folders[j.passive].byGUID()
-	// A failed sync may already have moved some lost messages to the passive
-	// server's RemovedFolder, which doesn't record where they came from. So
-	// count the messages that have left the folders with expected losses on
-	// that server since the last push.
-	expectedInRemoved := 0
-	for _, name := range now[j.active].names() {
-		guid := now[j.active][name].GUID
-		isInFolder := func(m message) bool { return m.FolderGUID == guid }
-		departed := now[j.passive].byGUID()[guid].countDepartedSince(atLastPush[guid])
-
-		isAffected := departed > 0 || lost.has(isInFolder)
-		if isAffected && j.isLossExpected(ctx, name, purgedFolders) {
-			lost = lost.without(isInFolder)
-			expectedInRemoved += int(departed)
-		}
-	}
-
-	// If that accounts for all the lost messages in RemovedFolder, drop them.
-	// Otherwise we can't tell which ones to drop, so keep them all.
-	isRemoved := func(m message) bool { return m.isRemoved }
-	if len(lost.filter(isRemoved)) <= expectedInRemoved {
-		return lost.without(isRemoved)
-	}
-	return lost
-}
-
-// isLossExpected reports whether mail can legitimately disappear from the named
-// folder without a tombstone. That applies to shared folders and to
-// purgedFolders, which an admin has declared are emptied by the site's own
-// scripts.
-//
-// Shared folders aren't exempt while the mailbox is suspended. Whatever damaged
-// the mailbox has probably affected them too, and lifting the suspension
-// archives the passive mailbox, which has the only remaining copies.
-func (j *job) isLossExpected(ctx context.Context, name string, purgedFolders []string) bool {
-	if slices.Contains(purgedFolders, name) {
-		return true
-	}
-	return !j.checkpoint.isSuspended() && j.isShared(ctx, name)
-}
-
-// isShared reports whether the user shares the named folder. Dovecot leaves no
-// tombstone when another user deletes mail from it.
-func (a *mailAccess) isShared(ctx context.Context, name string) bool {
-	if !a.HasShared || !a.HasACLPlugin {
-		return false
-	}
-
-	isShared, _ := a.clientOn(a.active).IsShared(ctx, name) // on error, play it safe and treat the mail as lost
-	return isShared
 }

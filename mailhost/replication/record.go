@@ -288,6 +288,17 @@ func (c *checkpoint) markDamage(passive Side, d Damage) {
 }
 
 func (c *checkpoint) addQuarantined(messages int) { c.Quarantined += messages }
+func (c *checkpoint) addAccepted(messages int)    { c.AcceptedLosses += messages }
+
+// addVanished counts messages that have vanished from shared folders, and
+// returns the total since the last pause of more than maxDisappearanceGap.
+func (c *checkpoint) addVanished(messages int, now time.Time) int {
+	if now.Sub(c.VanishedAt) > maxDisappearanceGap {
+		c.Vanished = 0
+	}
+	c.Vanished, c.VanishedAt = c.Vanished+messages, now
+	return c.Vanished
+}
 
 // recordDecision records that an admin has decided how to lift a suspension.
 // The passive mailbox is about to be replaced, so this cancels any pending

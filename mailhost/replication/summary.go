@@ -32,7 +32,7 @@ type Summary struct {
 	NeedsReseed    bool
 	ReseededAt     time.Time // when the passive mailbox was last archived for a reseed
 	Quarantined    int       // messages in quarantine, awaiting an admin's decision
-	AcceptedLosses int       // quarantined messages that are still kept after an admin accepted their loss
+	AcceptedLosses int       // messages still kept after an admin accepted their loss, or many vanished from a shared folder
 	Lost           int       // if both servers have lost most of the mail, the number of messages there used to be
 
 	HasStaleSubscriptions bool // the passive server's folder subscriptions are out of date

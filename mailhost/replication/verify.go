@@ -82,7 +82,10 @@ func (j *job) checkNothingVanished(ctx context.Context, before status, after sta
 	if isDamaged || len(found.passiveOnly) > 0 {
 		return errVanished
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return j.keepMassDisappearance(ctx, found.vanishedShared)
 }
 
 // equalIgnoringModSeq reports whether both statuses have the same folders, with

@@ -73,7 +73,7 @@ func (j *job) checkWiped(ctx context.Context, f statusBySide) error {
 
 	// Once the mailbox is wiped, only new mail can be deleted or quarantined.
 	if !wasWiped {
-		explained, err := j.countExplainedAbsences(ctx, all, f[j.active], expected)
+		explained, err := j.countExplainedAbsences(ctx, all, f, expected)
 		if err != nil {
 			return err
 		}
@@ -93,8 +93,8 @@ func (j *job) checkWiped(ctx context.Context, f statusBySide) error {
 
 // countExplainedAbsences returns how many messages each server has deleted or
 // quarantined since the inventory, whose status is expected. all lists the user's
-// own folders and RemovedFolder, and onActive is the active server's status.
-func (j *job) countExplainedAbsences(ctx context.Context, all copies, onActive, expected status) (count [2]number, err error) {
+// own folders and RemovedFolder, and f is the status of both servers.
+func (j *job) countExplainedAbsences(ctx context.Context, all copies, f statusBySide, expected status) (count [2]number, err error) {
 	quarantined, err := j.fetchFolders(ctx, BothSides, datedFields, quarantinePrefix+"*")
 	if err != nil {
 		return count, err
@@ -107,6 +107,7 @@ func (j *job) countExplainedAbsences(ctx context.Context, all copies, onActive, 
 
 	// Other users delete from a shared folder without leaving tombstones. As in
 	// the loss rules, that's no excuse if a counter has decreased.
+	onActive := f[j.active]
 	if onActive.isBehind(expected) {
 		return count, nil
 	}
@@ -114,7 +115,15 @@ func (j *job) countExplainedAbsences(ctx context.Context, all copies, onActive, 
 	for _, name := range onActive.names() {
 		now := onActive[name]
 		departed := min(now.countDepartedSince(before[now.GUID]), before[now.GUID].Messages)
-		if departed > 0 && !now.IsExpunged && !slices.Contains(purged, name) && j.isShared(ctx, name) {
+		if departed <= 0 || now.IsExpunged || slices.Contains(purged, name) {
+			continue
+		}
+
+		isShared, err := j.isShared(ctx, f, now.GUID)
+		if err != nil {
+			return count, err
+		}
+		if isShared {
 			count[j.active] += departed
 		}
 	}

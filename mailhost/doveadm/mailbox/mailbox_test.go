@@ -3,9 +3,11 @@ package mailbox
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"mailraft/internal/mail"
@@ -91,14 +93,48 @@ func TestQuotaIsTheLowestStorageLimit(t *testing.T) {
 	}
 }
 
-func TestGlobalACLDoesNotMakeAFolderShared(t *testing.T) {
-	for out, want := range map[string]bool{
-		`[{"id":"owner","global":"global"}]`:                               false,
-		`[{"id":"owner","global":"global"},{"id":"user=bob","global":""}]`: true,
+func TestOthersMayExpunge(t *testing.T) {
+	// Entries are ID/GLOBAL/RIGHTS, in doveadm's order.
+	for acl, want := range map[string]bool{
+		"owner//expunge read":                               false,
+		"user=ann//expunge":                                 false,
+		"user=bob//lookup read write-deleted":               false,
+		"user=bob//expunge":                                 true,
+		"group=staff//expunge":                              true,
+		"group-override=staff//expunge":                     true,
+		"anyone//expunge":                                   true,
+		"authenticated//expunge":                            true,
+		"user=bob/global/expunge":                           true,
+		"user=bob//expunge -expunge":                        false,
+		"anyone//expunge,user=bob//-expunge":                true,
+		"anyone//-expunge,user=bob//expunge":                false,
+		"anyone//-expunge,user=bob//expunge -admin":         true,
+		"anyone//expunge,authenticated//read":               false,
+		"user=bob//expunge,anyone/global/":                  false,
+		"user=bob//expunge,user=bob/global/-expunge":        false,
+		"user=bob//expunge,user=bob/global/-admin":          true,
+		"user=bob//expunge,user=mailraft/global/read":       true,
+		"user=bob//-expunge,user=bob/global/expunge":        true,
+		"anyone/global/-expunge,group=staff/global/expunge": false,
 	} {
-		if got, err := newClient(out, nil).IsShared(t.Context(), "INBOX"); got != want || err != nil {
-			t.Errorf("%s: got %t and %v", out, got, err)
+		var rows []string
+		for entry := range strings.SplitSeq(acl, ",") {
+			parts := strings.Split(entry, "/")
+			rows = append(rows, fmt.Sprintf(`{"id":%q,"global":%q,"rights":%q}`, parts[0], parts[1], parts[2]))
 		}
+
+		client := newClient("["+strings.Join(rows, ",")+"]", nil)
+		client.User = "ann"
+		if got, err := client.OthersMayExpunge(t.Context(), "INBOX"); got != want || err != nil {
+			t.Errorf("%s: got %t and %v", acl, got, err)
+		}
+	}
+}
+
+func TestACLOmitsGlobalEntries(t *testing.T) {
+	const out = `[{"id":"user=bob","global":"","rights":"read"},{"id":"owner","global":"global"}]`
+	if got, err := newClient(out, nil).ReadACL(t.Context(), "INBOX"); len(got) != 1 || got["user=bob"] != "read" || err != nil {
+		t.Errorf("got %v and %v", got, err)
 	}
 }
 
