@@ -33,6 +33,7 @@ func dovecotQuarantineCommand() *cli.Command {
 	help := "list mailboxes with quarantined mail or suspended replication, or one user's quarantined messages\n" +
 		"When messages disappear from the active server without being deleted, " +
 		"the passive server quarantines them until you recover them or accept the loss. " +
+		"Mail counts as accepted if you accepted its loss, or if many messages disappeared from a folder where other users may delete. " +
 		"Mailboxes that both servers have lost, and those of removed users, are also listed. Run this on either server.\n\n" +
 		example("mailraft dovecot quarantine anna@example.org")
 	return newCommand("quarantine [USER]", help, replicationAction(optionalArgument, func(c *cli.Context, service scheduler.Control) error {
@@ -60,10 +61,12 @@ func dovecotRecoverCommand() *cli.Command {
 func dovecotAcceptLossCommand() *cli.Command {
 	help := "accept the loss of a mailbox's missing messages\n" +
 		"Run this on either server to clear the warning and resume replication if it was suspended. " +
-		"The missing messages are kept for 30 days. Without --confirm, the command only counts them.\n\n" +
+		"The missing messages are kept for 30 days. Without --confirm, the command only counts them. " +
+		"With --removed, it instead deletes a removed user's archive that has no expiry date, immediately and permanently.\n\n" +
 		example("mailraft dovecot accept-loss --confirm anna@example.org anna@example.org")
 	return newCommand("accept-loss USER", help, replicationAction(oneArgument, acceptLoss),
-		confirmFlag("user", "the missing messages will be deleted after 30 days"), dovecotConfigFlag)
+		boolFlag("removed", "delete the archived mailbox that is being kept for a removed user"),
+		confirmFlag("user", "the missing messages will be deleted"), dovecotConfigFlag)
 }
 
 func dovecotReseedCommand() *cli.Command {
@@ -139,7 +142,17 @@ func printRemovedMailboxes(c *cli.Context, mailboxes []replication.RemovedMailbo
 	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "\nREMOVED USER\tSERVER\tKEPT UNTIL\tPATH")
 	for _, m := range mailboxes {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", m.User, m.Server, m.DeleteAt.Format(time.DateOnly), m.Path)
+		until := m.DeleteAt.Format(time.DateOnly)
+		if m.IsKept {
+			until = "you delete it"
+		}
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", m.User, m.Server, until, m.Path)
+	}
+
+	if slices.ContainsFunc(mailboxes, func(m replication.RemovedMailbox) bool { return m.IsKept }) {
+		fmt.Fprintln(table, "\nAn archive without a date may have the only copy of mail that was lost before the account was disabled.\n"+
+			`To restore it, see "Restore a removed user's mail" in docs/operations/routine-tasks.md.`+"\n"+
+			"To delete it, run: mailraft dovecot accept-loss --removed USER")
 	}
 	return table.Flush()
 }
@@ -191,6 +204,9 @@ func recoverMail(c *cli.Context, service scheduler.Control) (err error) {
 // stake.
 func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	user := c.Args().First()
+	if c.Bool("removed") {
+		return deleteKeptArchives(c, service, user)
+	}
 	printWaiting(c)
 
 	if c.String("confirm") != user {
@@ -216,6 +232,35 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	}
 	printNotes(c, answer)
 	return err
+}
+
+// deleteKeptArchives implements "dovecot accept-loss --removed".
+func deleteKeptArchives(c *cli.Context, service scheduler.Control, user string) error {
+	_, removed, err := service.ListMailboxes(c.Context)
+	if err != nil {
+		return err
+	}
+	var places []string
+	for _, m := range removed {
+		if m.User == user && m.IsKept {
+			places = append(places, m.Path+" on "+m.Server)
+		}
+	}
+	archives := strings.Join(places, " and ")
+
+	switch {
+	case len(places) == 0:
+		return fmt.Errorf(`%s has no archive that is kept until you delete it; run "mailraft dovecot quarantine" to list them`, user)
+	case c.String("confirm") != user:
+		return fmt.Errorf("%s may have the only copy of the mail of %s; to delete it permanently, run: %s",
+			archives, user, phrase.ShellCommand("mailraft dovecot accept-loss --removed --confirm", user, user))
+	}
+
+	if err := service.DeleteKept(c.Context, user); err != nil {
+		return err
+	}
+	fmt.Fprintf(c.App.Writer, "%s: %s will delete %s in its next round\n", user, hostconfig.Service, archives)
+	return nil
 }
 
 // reseed implements "dovecot reseed".

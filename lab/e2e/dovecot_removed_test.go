@@ -5,6 +5,7 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -160,8 +161,72 @@ func TestDovecotDetectsARemovedUserWhoseFilesWereDeletedFirst(t *testing.T) {
 
 	s.disable(s.a, bobAddress)
 	s.disable(s.b, bobAddress)
-	s.awaitListed()
+	path := s.awaitListed()
 	s.awaitReplication("the user is no exception", 0, hasOnlyTheAlias)
+
+	// The mailbox could just as well have been lost.
+	s.expectKept()
+	s.importFormerMail("maildir", path)
+	s.expectSubjects(s.a, annAddress, "old", "old")
+	s.deleteKept()
+}
+
+func TestDovecotKeepsARemovedUsersQuarantinedMail(t *testing.T) {
+	t.Parallel()
+	s := startExceptionSite(t)
+	s.send("lost", bobAddress)
+	s.awaitReplication("the message is copied", 0, hasOnlyTheAlias)
+	s.a.doveadm("", "-o", byVersion("plugin/lazy_expunge=", "*/lazy_expunge_mailbox="), "expunge", "-u", bobAddress,
+		"mailbox", "INBOX", "subject", "lost")
+	s.eventually("the message is quarantined", func() error {
+		return errorUnless(strings.Contains(s.runOnService("quarantine"), bobAddress))
+	})
+
+	s.disable(s.a, bobAddress)
+	s.disable(s.b, bobAddress)
+	runCommand(t, "rm", "-rf", s.a.home(bobAddress))
+	path := s.awaitListed()
+	s.expectKept()
+	s.importFormerMail("maildir", strings.Replace(path, "/Maildir.", "/mailraft-removed.", 1))
+	s.expectSubjects(s.a, annAddress, "lost", "old")
+
+	for _, d := range []syncPeer{s.b, s.a} {
+		d.addUsers(map[string]string{bobAddress: ""})
+	}
+	s.send("welcome", bobAddress)
+	s.eventually("the new mailbox is copied", func() error {
+		return exec.Command("grep", "-rq", "Subject: welcome", s.b.home(bobAddress)+"/Maildir").Run()
+	})
+	if out, err := s.a.decide("accept-loss", "--confirm", bobAddress, bobAddress); err == nil {
+		t.Errorf("the new owner has missing mail:\n%s", out)
+	}
+	s.deleteKept()
+	s.expectSubjects(s.b, bobAddress, "welcome")
+}
+
+// expectKept checks that Bob's archive is listed without an expiry date.
+func (s *exceptionSite) expectKept() {
+	s.t.Helper()
+	if out := s.runOnService("quarantine"); !strings.Contains(out, "you delete it") || !strings.Contains(out, "accept-loss --removed") {
+		s.t.Errorf("the archive isn't listed as kept:\n%s", out)
+	}
+}
+
+// deleteKept deletes Bob's archive, which must take a confirmation.
+func (s *exceptionSite) deleteKept() {
+	s.t.Helper()
+	if out, err := s.a.decide("accept-loss", "--removed", bobAddress); err == nil || !strings.Contains(out, "--removed --confirm") {
+		s.t.Errorf("want a request for confirmation, got %v:\n%s", err, out)
+	}
+	s.expectKept()
+
+	s.runOnService("accept-loss", "--removed", "--confirm", bobAddress, bobAddress)
+	s.eventually("the list is empty", func() error {
+		return errorUnless(!strings.Contains(s.runOnService("quarantine"), bobAddress))
+	})
+	if left := s.b.formerFiles(bobAddress); len(left) > 0 {
+		s.t.Errorf("these files are left: %q", left)
+	}
 }
 
 func TestDovecotAcceptLossHidesOldMailFromAnUndetectedNewOwner(t *testing.T) {

@@ -47,7 +47,8 @@ const (
 	RecoverAccepted        // restore mail whose loss was previously accepted
 	AcceptLoss             // treat the active server as correct, and let the missing mail expire
 	ListMissing
-	Reseed // rebuild the passive mailbox, although it looks intact
+	Reseed     // rebuild the passive mailbox, although it looks intact
+	DeleteKept // delete a removed user's kept archives; this is for [Site.ExpireKept], not for a job
 )
 
 // Answer is the result of an [AdminRequest]. Failure holds the error message,

@@ -27,6 +27,10 @@ import (
 //     suggest a lost disk.
 //  4. No username that's still in use resolves to the passive mailbox.
 //
+// An account that's disabled after its mailbox was lost meets these conditions
+// too. If we knew of missing mail, we therefore keep the archive until an admin
+// deletes it.
+//
 // Dovecot can't tell us where an unknown user's mail is, so we rely on
 // checkpoint.Storage. Removals are only detected if fingerprints are in use.
 
@@ -39,9 +43,12 @@ const (
 // RemovedMailbox describes a removed user's archived mailbox.
 type RemovedMailbox struct {
 	User     string    `json:"User"`
-	Server   string    `json:"Server"` // hostname of the server that has the archive
-	Path     string    `json:"Path"`   // archive directory on that server
-	DeleteAt time.Time `json:"DeleteAt"`
+	Server   string    `json:"Server"`   // hostname of the server that has the archive
+	Path     string    `json:"Path"`     // archive directory on that server
+	DeleteAt time.Time `json:"DeleteAt"` // zero if IsKept is set
+	// IsKept means that the mailbox was suspended, wiped or had quarantined
+	// mail, so only an administrator can have the archive deleted.
+	IsKept bool `json:"IsKept"`
 }
 
 // removal holds everything needed to archive a mailbox and later delete it.
@@ -180,6 +187,7 @@ func (j *job) beginUserRemoval(ctx context.Context) error {
 
 	r := removal{Storage: j.checkpoint.Storage[j.passive], Side: j.passive, Activation: j.activation, DetectedAt: j.Began.Unix()}
 	r.User, r.Server = j.user, j.hostname(j.passive)
+	r.IsKept = j.checkpoint.isSuspended() || j.checkpoint.Quarantined > 0 || j.checkpoint.Inventory.Lost > 0
 
 	j.checkpoint.beginUserRemoval(r)
 	if err := j.save(); err != nil {
@@ -230,8 +238,10 @@ func (j *job) finishUserRemoval(ctx context.Context) error {
 
 	// An empty path means that there was no mail to archive.
 	if r.Path != "" {
-		r.DeleteAt = time.Now().Add(removedUserRetention)
-		j.Logger.Warn("archived removed user's mailbox", "mailbox", j.user, "server", r.Server, "path", r.Path)
+		if !r.IsKept {
+			r.DeleteAt = time.Now().Add(removedUserRetention)
+		}
+		j.Logger.Warn("archived removed user's mailbox", "mailbox", j.user, "server", r.Server, "path", r.Path, "expires", !r.IsKept)
 		if err := j.updateRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
 			return err
 		}
@@ -254,7 +264,7 @@ func (s *Site) updateRemoved(change func([]removal) []removal) error {
 // and are retried on the next call.
 func (s *Site) DeleteRemoved(ctx context.Context) {
 	for _, r := range statedir.Load[[]removal](s.Files, RemovedUsersFile) {
-		if time.Now().Before(r.DeleteAt) {
+		if r.IsKept || time.Now().Before(r.DeleteAt) {
 			continue
 		}
 
@@ -266,6 +276,21 @@ func (s *Site) DeleteRemoved(ctx context.Context) {
 			s.Logger.Warn("cannot delete removed user's mailbox, will retry", "server", r.Server, "path", r.Path, "error", err)
 		}
 	}
+}
+
+// ExpireKept has the next call to [Site.DeleteRemoved] delete user's archives
+// that are marked IsKept, and returns their number.
+func (s *Site) ExpireKept(user string) (count int, err error) {
+	err = s.updateRemoved(func(all []removal) []removal {
+		for i, r := range all {
+			if r.User == user && r.IsKept {
+				all[i].IsKept, all[i].DeleteAt = false, time.Now()
+				count++
+			}
+		}
+		return all
+	})
+	return count, err
 }
 
 // ListRemoved returns the archived mailboxes recorded in dir, oldest first.

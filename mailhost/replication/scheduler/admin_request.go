@@ -16,6 +16,15 @@ import (
 // and a decision such as accepting the loss of mail would apply to losses that
 // the administrator hasn't seen.
 func (p *Pair) submitRequest(ctx context.Context, req AdminRequest) (AdminResponse, error) {
+	if req.Action == replication.DeleteKept { // a removed user has no jobs
+		count, err := p.site.ExpireKept(req.User)
+		p.hasExpiredArchives.Store(true)
+		if err != nil {
+			return AdminResponse{Answer: replication.Answer{Failure: err.Error()}}, nil
+		}
+		return AdminResponse{Answer: replication.Answer{Count: count}}, nil
+	}
+
 	// Each request gets its own channel, because an administrator can interrupt
 	// one command and run another while a job is still working on the first.
 	done := make(chan replication.Answer, 1)

@@ -40,9 +40,9 @@ const (
 
 // Control sends an administrator's commands to the replication service from
 // either server of the pair. Methods that take a user block until that
-// mailbox's next job has handled the request. Except for Reseed, they return an
-// error if the mailbox isn't suspended and has no quarantined, accepted or lost
-// mail.
+// mailbox's next job has handled the request. Except for Reseed and DeleteKept,
+// they return an error if the mailbox isn't suspended and has no quarantined,
+// accepted or lost mail.
 // An Answer can have Notes even if there's an error.
 type Control struct {
 	stateDir statedir.Dir
@@ -124,6 +124,14 @@ func (c Control) RecoverAccepted(ctx context.Context, user string) (replication.
 	return result.Answer, err
 }
 
+// DeleteKept schedules the deletion of a removed user's archives that would
+// otherwise be kept indefinitely. It doesn't need a job, or touch the mailbox of
+// a new user with that name.
+func (c Control) DeleteKept(ctx context.Context, user string) error {
+	_, err := c.send(ctx, AdminRequest{User: user, Action: replication.DeleteKept})
+	return err
+}
+
 // Reseed schedules user's passive mailbox to be archived and copied again. It
 // works for any mailbox that has been replicated and isn't suspended, and
 // doesn't wait for the copying.
@@ -155,13 +163,15 @@ func (c Control) send(ctx context.Context, req AdminRequest) (result AdminRespon
 	return result, err
 }
 
-// execute handles req on the driver. If the service restarts in the meantime,
-// execute resends the request, which is safe because repeating it has no
-// further effect.
+// execute handles req on the driver.
 func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
 	if req.User == "" {
 		return c.readMailboxes()
 	}
+	if req.Action == replication.DeleteKept { // the name's current checkpoint has nothing to do with its archives
+		return c.callService(ctx, req)
+	}
+
 	req.User = cmp.Or(replication.ReadSummary(c.stateDir, req.User).AliasOf, req.User)
 	switch s := replication.ReadSummary(c.stateDir, req.User); {
 	case req.Action == replication.Reseed && (s.PushActivation == 0 || s.IsSuspended):
@@ -170,7 +180,13 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 		return result, fmt.Errorf("mailbox %s is not suspended and has no quarantined mail; "+
 			`run "mailraft dovecot quarantine" to list affected mailboxes`, req.User)
 	}
+	return c.callService(ctx, req)
+}
 
+// callService passes req to the local service. If the service restarts in the
+// meantime, it resends the request, which is safe because repeating it has no
+// further effect.
+func (c Control) callService(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
 	// Retry until the service has been unreachable for restartTimeout. A call
 	// only fails if it's cut short, possibly after a long wait, so the timeout
 	// starts over after each one. Other failures come back in result.Failure.

@@ -64,6 +64,8 @@ type storedCheckpoint struct {
 	Passive     side
 	Damage      replication.Damage
 	Quarantined int
+	Phase       string
+	Inventory   struct{ Lost int }
 	Folders     [2]map[string]mailbox.Folder
 	Locations   [2]doveadm.Location
 	Storage     [2]userfiles.Storage
@@ -190,6 +192,41 @@ func TestRemovedUsersMailboxIsListedAndDeletedAfterThirtyDays(t *testing.T) {
 			t.Errorf("after 30 days: listed %+v and deleted %v, want kim's archive deleted", listed, s.erased)
 		}
 	})
+}
+
+func TestArchiveWithMissingMailIsKeptUntilAnAdminDeletesIt(t *testing.T) {
+	for name, change := range map[string]func(*storedCheckpoint){
+		"suspended":   func(c *storedCheckpoint) { c.Phase = "suspended" },
+		"quarantined": func(c *storedCheckpoint) { c.Quarantined = 1 },
+		"wiped":       func(c *storedCheckpoint) { c.Inventory.Lost = 1 },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newRemovalSite(t)
+			s.storeCheckpoint("kim", change)
+			s.isReadOnly = true // the decision must survive a restart
+			s.play(time.Minute)
+			s.isReadOnly = false
+			s.play(2 * time.Minute)
+
+			deleteKept := func(user string) int {
+				response, _ := s.submitRequest(t.Context(), AdminRequest{User: user, Action: replication.DeleteKept})
+				s.synchronize(t.Context(), Roles{Activation: s.activation}, testRound)
+				s.running.Wait()
+				return response.Count
+			}
+			time.Sleep(365 * day)
+			s.play(time.Minute)
+			deleteKept("ann")
+			if listed := replication.ListRemoved(s.files); len(listed) != 1 || !listed[0].IsKept || s.erased != nil {
+				t.Errorf("%s: after a year, listed %+v and deleted %v, want kim's archive kept", name, listed, s.erased)
+			}
+
+			count := deleteKept("kim")
+			if listed := replication.ListRemoved(s.files); count != 1 || len(listed) > 0 || !slices.Equal(s.erased, []string{"kim"}) {
+				t.Errorf("%s: counted %d, listed %+v and deleted %v, want kim's archive deleted", name, count, listed, s.erased)
+			}
+		})
+	}
 }
 
 func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {

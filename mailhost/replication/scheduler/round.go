@@ -139,7 +139,7 @@ func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 		p.verifyLocations(ctx, all, current)
 	}
 
-	if time.Since(p.archivesDeletedAt) > checkInterval {
+	if p.hasExpiredArchives.Swap(false) || time.Since(p.archivesDeletedAt) > checkInterval {
 		p.archivesDeletedAt = time.Now()
 		p.running.Go(func() { p.site.DeleteRemoved(ctx) })
 	}

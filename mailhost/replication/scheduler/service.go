@@ -84,9 +84,10 @@ type Pair struct {
 	damage, storedDamage knownDamage // current value, and the one in damageFile
 
 	// Users.
-	storedUsers       []string  // contents of usersFile
-	hasAdoptedRoster  bool      // accounts includes the mailboxes that the peer has on record (its roster)
-	archivesDeletedAt time.Time // when removed users' expired archives were last deleted
+	storedUsers        []string    // contents of usersFile
+	hasAdoptedRoster   bool        // accounts includes the mailboxes that the peer has on record (its roster)
+	archivesDeletedAt  time.Time   // when removed users' expired archives were last deleted
+	hasExpiredArchives atomic.Bool // an admin has asked for a removed user's archive to be deleted
 
 	// mu guards accounts and seedingRate.
 	mu          sync.Mutex
