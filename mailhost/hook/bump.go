@@ -55,9 +55,10 @@ func planBump(f mailbox.Folder, firstBlock uint64) (mailbox.Change, error) {
 	}
 
 	// Mod-sequences are wider than UIDs, so they aren't divided into blocks.
-	// Add 2^32, and go at least as far as firstBlock*2^32, a minimum that rises
-	// with each activation.
-	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(firstBlock<<32))
+	// Raise the high 32 bits by one, and at least to firstBlock, a minimum that
+	// rises with each activation. Keep the low bits, from which replication can
+	// tell whether anything else has happened to the folder.
+	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(firstBlock<<32)+f.HighestModSeq%(1<<32))
 	return mailbox.Change{MinUIDNext: mailbox.Number(target * blockSize), MinHighestModSeq: modSeq}, nil
 }
 
@@ -202,8 +203,8 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 }
 
 // bumpFolders bumps the outstanding folders and adds each one's GUID to
-// m.BumpedFolders. It continues past broken folders and returns the first
-// error.
+// m.BumpedFolders. Their counters are on disk when it returns. It continues past
+// broken folders and returns the first error.
 //
 // After a switchover, a mailbox may be exempt from the bump because we already
 // know every UID that the other server used (exemption.go). In that case,
@@ -215,6 +216,7 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 		for _, f := range folders {
 			m.BumpedFolders = append(m.BumpedFolders, f.GUID)
 		}
+		a.makeDurable(ctx, folders) // replication may only just have written the counters
 		return nil
 	}
 
@@ -242,6 +244,8 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 		})
 	}
 	wg.Wait()
+
+	a.makeDurable(ctx, slices.DeleteFunc(folders, func(f mailbox.Folder) bool { return !slices.Contains(m.BumpedFolders, f.GUID) }))
 	return firstErr
 }
 

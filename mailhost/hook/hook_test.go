@@ -30,6 +30,14 @@ func TestBumpUsesOwnBlockAtLeastHalfABlockAhead(t *testing.T) {
 	}
 }
 
+func TestBumpKeepsTheLowBitsOfTheModSeq(t *testing.T) {
+	for old, want := range map[mailbox.Number]mailbox.Number{7: 4<<32 + 7, 2<<32 + 7: 4<<32 + 7, 4<<32 + 7: 5<<32 + 7} {
+		if change, err := planBump(mailbox.Folder{UIDNext: 1, HighestModSeq: old}, 4); change.MinHighestModSeq != want || err != nil {
+			t.Errorf("%#x was bumped to %#x, want %#x, error %v", old, change.MinHighestModSeq, want, err)
+		}
+	}
+}
+
 func TestBumpFailsWhenUIDsAreExhausted(t *testing.T) {
 	if change, err := planBump(mailbox.Folder{UIDNext: 1<<32 - blockSize}, 4); err == nil {
 		t.Errorf("got %+v", change)

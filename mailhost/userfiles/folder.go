@@ -76,5 +76,9 @@ func DenyAccess(dir string) error {
 	if !isDirectory(dir) || slices.Contains(strings.Split(old, "\n"), rule) {
 		return nil
 	}
-	return replaceFile(path, rule+"\n", time.Now())
+
+	if err := replaceFile(path, rule+"\n", time.Now()); err != nil {
+		return err
+	}
+	return Sync(path) // once the marker is written, nothing would repair a lost ACL
 }
