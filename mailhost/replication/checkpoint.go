@@ -87,6 +87,12 @@ type checkpoint struct {
 	// IsBumpMissing means that the active mailbox was used without a UID bump.
 	// Jobs recheck and report this until it's fixed.
 	IsBumpMissing bool `json:"IsUnclaimed"`
+	// Bumped holds a server's status if it differs from Folders only by a UID
+	// bump that we haven't pushed, and is otherwise nil (see postponeComparison).
+	Bumped statusBySide `json:"Bumped"`
+	// IsPushDue means that a job has found work to do, and no push has been
+	// verified since.
+	IsPushDue bool `json:"IsPushDue"`
 
 	// A stray use is a login or delivery on the passive server. Each one
 	// triggers a merge, and more than maxStrayUses in a row suspend the

@@ -68,7 +68,7 @@ func (j *job) confirmFingerprints(ctx context.Context, known Fingerprints) Finge
 		if now[s] == known[s] {
 			continue
 		}
-		if found, err := j.readStatus(ctx, s, j.FolderPatterns...); err != nil || !maps.Equal(found, j.checkpoint.Folders[s]) {
+		if found, err := j.readStatus(ctx, s, j.FolderPatterns...); err != nil || !maps.Equal(found, j.checkpoint.inSyncStatus(s)) {
 			return Fingerprints{}
 		}
 	}

@@ -43,7 +43,7 @@ func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 	own, other := c.Folders[s], c.Folders[s.Other()]
 	// After damage, both servers may have lost UIDs that a client has seen.
 	wasDamaged := c.needsRepair() || c.Reseeds > 0
-	if len(own) == 0 || !own.equalIgnoringModSeq(other) || wasDamaged {
+	if len(own) == 0 || !own.equalIgnoringModSeq(other) || wasDamaged || c.hasUnpushedBump() {
 		return ""
 	}
 
@@ -57,6 +57,57 @@ func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 		})
 	}
 	return mailbox.NewExemption(user, all)
+}
+
+// postponeComparison reports whether UID bumps are all that has happened to the
+// mailbox since the last push, and if so, records that it's in sync. f is the
+// current status. After a failover, this saves listing and pushing the mailbox
+// of every user who has merely logged in.
+//
+// Call it only before an activation's first push. It doesn't advance the
+// checkpoint's Folders or PushActivation, so the next real change or the daily
+// scan still compares all messages with the state from before the bump. If the
+// roles have swapped by then, a merge carries the bump over.
+func (j *job) postponeComparison(ctx context.Context, f statusBySide) bool {
+	c := j.checkpoint
+	hasProblem := j.isRetry || c.IsPushDue || c.needsRepair() || !c.Folders[Local].equalIgnoringModSeq(c.Folders[Peer])
+	isUpkeepDue := j.isScanDue() || j.isTidyingDue() || c.HasStaleSubscriptions || j.subscriptions != c.Subscribed
+	if hasProblem || isUpkeepDue || !maps.Equal(f[j.passive], c.inSyncStatus(j.passive)) {
+		return false
+	}
+
+	switch {
+	case f[j.active].isBumpOf(c.Folders[j.active], FirstBlock(j.activation, j.active)):
+		c.recordBumpOnly(j.active, f[j.active])
+	case !c.hasUnpushedBump() || !maps.Equal(f[j.active], c.inSyncStatus(j.active)):
+		return false
+	}
+	c.recordUnchanged(j.active, j.Began, j.confirmFingerprints(ctx, j.Fingerprints))
+	return true
+}
+
+// isBumpOf reports whether now differs from prev only by a bump of every folder
+// to the given block. A bump keeps the low 32 bits of HighestModSeq, so they
+// reveal a change or a rollback, whether it came before the bump or after it.
+//
+// A folder that skipped to a later block doesn't qualify. Unless that bump is
+// pushed, the other server's next one could land below it.
+func (now status) isBumpOf(prev status, block uint64) bool {
+	return len(now) > 0 && maps.EqualFunc(now, prev, func(f, old folder) bool {
+		bumped := old
+		bumped.UIDNext, bumped.HighestModSeq = number(block*uidBlock), number(block<<32)+old.HighestModSeq%(1<<32)
+		return f == bumped && f.UIDNext > old.UIDNext && f.HighestModSeq > old.HighestModSeq
+	})
+}
+
+func (c *checkpoint) hasUnpushedBump() bool { return c.Bumped[Local] != nil || c.Bumped[Peer] != nil }
+
+// inSyncStatus returns the status that server s had when it was last in sync.
+func (c *checkpoint) inSyncStatus(s Side) status {
+	if c.Bumped[s] != nil {
+		return c.Bumped[s]
+	}
+	return c.Folders[s]
 }
 
 // marker describes a mailbox's marker file on one server.

@@ -61,7 +61,7 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 	c.recordDeletedFolders(p.folders)
 	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
-	c.PushActivation, c.Through = p.activation, p.began
+	c.PushActivation, c.Through, c.IsPushDue = p.activation, p.began, false
 	c.recordInventory(nil, p.began)
 	// UnfinishedPush has to stay set if this push could have replicated only half
 	// of a move.
@@ -101,6 +101,12 @@ func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerpri
 	c.Through, c.Fingerprints = through, f
 	c.ExpungedStatus[active] = c.Folders[active].expunged() // no deletion is in progress, so every tombstone is old
 }
+
+// recordBumpOnly records server s's status after a UID bump that we haven't pushed.
+func (c *checkpoint) recordBumpOnly(s Side, current status) { c.Bumped[s] = current }
+
+// recordPushDue ends any postponement of the comparison, even if the push fails.
+func (c *checkpoint) recordPushDue() { c.Bumped, c.IsPushDue = statusBySide{}, true }
 
 // recordArchive records that the passive mailbox was archived for a reseed. It
 // clears the last push, so the next one will be an initial sync.
