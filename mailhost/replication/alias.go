@@ -59,6 +59,11 @@ func (j *job) resolveAlias(ctx context.Context) error {
 // has taken over its mailbox, as when an account is renamed. Its checkpoint
 // would otherwise fall further behind with every change.
 func (j *job) yieldToOwner(ctx context.Context) error {
+	// The new owner starts without a checkpoint, so ours is the only record of the loss.
+	if j.checkpoint.Inventory.Lost > 0 || j.checkpoint.isSuspended() {
+		return nil
+	}
+
 	current, _ := j.owners.Load(j.checkpoint.Locations)
 	owner, _ := current.(string)
 	if owner == "" || owner == j.user || owner == j.checkpoint.AliasOf {

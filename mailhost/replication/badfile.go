@@ -100,7 +100,8 @@ func (a *mailAccess) checkLinks(ctx context.Context, s Side, folders status) err
 // another name. doveadm might pick the original instead, which would then look
 // rolled back. A deleted folder that has been restored gets one too, because
 // the passive server remembers the old GUID as deleted: a push would skip the
-// folder, and a merge would delete it again.
+// folder, and a merge would delete it again. It also gets a new UIDVALIDITY,
+// since the UIDs assigned after the backup will be used again.
 //
 // It returns f, reread if necessary. Call checkLinks first.
 func (j *job) renewCopiedFolderIDs(ctx context.Context, f statusBySide) (statusBySide, error) {
@@ -116,8 +117,16 @@ func (j *job) renewCopiedFolderIDs(ctx context.Context, f statusBySide) (statusB
 			continue
 		}
 
+		if err := j.checkNoFolderKey(ctx, name); err != nil {
+			return f, err
+		}
+
+		change := mailbox.Change{GUID: newGUID()}
+		if isRestored {
+			change.UIDValidity = one.nextUIDValidity()
+		}
 		j.Logger.Info("giving a copied or restored folder a new GUID", "mailbox", j.user, "folder", name)
-		if err := j.clientOn(j.active).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
+		if err := j.clientOn(j.active).Update(ctx, name, change); err != nil {
 			return f, err
 		}
 		hasChanged = true
@@ -127,4 +136,23 @@ func (j *job) renewCopiedFolderIDs(ctx context.Context, f statusBySide) (statusB
 		return f, nil
 	}
 	return j.readFolders(ctx)
+}
+
+// checkNoFolderKey returns a badFileError if a copied or restored folder has a
+// mail_crypt key, which Dovecot looks up by the folder's GUID. A new GUID would
+// make its mail unreadable. Syncing isn't safe either, because doveadm would
+// change a duplicate GUID itself, and a merge would delete a restored folder.
+func (j *job) checkNoFolderKey(ctx context.Context, name string) error {
+	hasKey, err := j.clientOn(j.active).HasFolderKey(ctx, name)
+	if err != nil {
+		return fmt.Errorf("cannot check folder %s for mail_crypt keys: %w", name, err)
+	}
+	if !hasKey {
+		return nil
+	}
+
+	// Deleting a copy through Dovecot could delete the original's key.
+	const advice = "on the active server, the copied or restored folder %q has a mail_crypt key; " +
+		"copy its messages to a new folder, then move its directory out of the mailbox"
+	return badFileError{advice: fmt.Sprintf(advice, name)}
 }

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"mailraft/mailhost/doveadm/mailbox"
@@ -150,18 +151,23 @@ func (now status) soleShrunkFolder(prev status) (guid string) {
 	return guid
 }
 
-// readFolders returns the status of the user's own folders on both servers, and
-// records in j.isLarge whether the mailbox is expensive to list. If a server
+// readFoldersOn returns the status of the user's own folders on server s. If it
 // appears to be behind the checkpoint, it reads that server again and trusts
 // the second result, because Dovecot can briefly underreport HighestModSeq
 // while another process is writing to a Maildir.
+func (j *job) readFoldersOn(ctx context.Context, s Side) (status, error) {
+	folders, err := j.readStatus(ctx, s, j.FolderPatterns...)
+	if err == nil && folders.isBehind(j.checkpoint.Folders[s]) {
+		return j.readStatus(ctx, s, j.FolderPatterns...)
+	}
+	return folders, err
+}
+
+// readFolders returns the status of the user's own folders on both servers, and
+// records in j.isLarge whether the mailbox is expensive to list.
 func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 	for _, s := range BothSides {
-		all[s], err = j.readStatus(ctx, s, j.FolderPatterns...)
-		if err == nil && all[s].isBehind(j.checkpoint.Folders[s]) {
-			all[s], err = j.readStatus(ctx, s, j.FolderPatterns...)
-		}
-		if err != nil {
+		if all[s], err = j.readFoldersOn(ctx, s); err != nil {
 			return all, err
 		}
 	}
@@ -172,10 +178,13 @@ func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 	isConfirmed := all[j.active].hasFoldersOf(all[j.passive])
 	for n := 0; n < syncAttempts && !isConfirmed; n++ {
 		previous := all[j.active]
-		if all[j.active], err = j.readStatus(ctx, j.active, j.FolderPatterns...); err != nil {
+		if all[j.active], err = j.readFoldersOn(ctx, j.active); err != nil {
 			return all, err
 		}
 		isConfirmed = all[j.active].hasFoldersOf(previous) && previous.hasFoldersOf(all[j.active])
+	}
+	if !isConfirmed {
+		return all, errors.New("the list of folders keeps changing on the active server")
 	}
 
 	j.updateIsLarge(all)

@@ -70,9 +70,14 @@ func (j *job) explainAccountError(ctx context.Context, err error) error {
 }
 
 // isUnreadable reports whether doveadm fails to read INBOX on the active
-// server, as it does for a system account. Only the command's own failure (a
-// *doveadm.Outcome) counts, not a lost connection.
+// server, as it does for a system account.
 func (a *mailAccess) isUnreadable(ctx context.Context) bool {
 	_, err := a.readStatus(ctx, a.active, "INBOX")
+	return isCommandFailure(ctx, err)
+}
+
+// isCommandFailure reports whether err is doveadm's own failure, as opposed to a
+// lost connection or a canceled job.
+func isCommandFailure(ctx context.Context, err error) bool {
 	return errors.As(err, new(*doveadm.Outcome)) && ctx.Err() == nil
 }

@@ -3,6 +3,7 @@ package replication
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"mailraft/mailhost/doveadm/mailbox"
 )
@@ -39,6 +40,10 @@ type folder struct {
 	// IsExpunged identifies the Expunged folder.
 	IsExpunged bool `json:"IsExpunged"`
 }
+
+// nextUIDValidity returns a new UIDVALIDITY for f. It must increase (RFC 9051
+// §2.3.1.1), and is conventionally a timestamp.
+func (f folder) nextUIDValidity() number { return max(f.UIDValidity+1, number(time.Now().Unix())) }
 
 // number is a counter or a Unix time in seconds.
 type number = mailbox.Number

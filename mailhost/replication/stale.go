@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/doveadm/mailbox"
@@ -249,10 +248,7 @@ func (j *job) renewReplacedFolderIDs(ctx context.Context, before status, after s
 		isCreated := !isGUIDOld && name != "INBOX"
 		hasOldMail := isCreated && copied[f.GUID].UIDNext > f.UIDNext
 		if hasOldValidity || hasOldMail {
-			// UIDVALIDITY must increase (RFC 9051 §2.3.1.1), and is
-			// conventionally a timestamp.
-			validity := max(f.UIDValidity+1, number(time.Now().Unix()))
-			updateErr := j.clientOn(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: validity})
+			updateErr := j.clientOn(j.active).Update(ctx, f.Name, mailbox.Change{GUID: newGUID(), UIDValidity: f.nextUIDValidity()})
 			err = errors.Join(err, updateErr, fmt.Errorf("folder %s was replaced during sync", f.Name))
 		}
 	}

@@ -15,8 +15,8 @@ import (
 // subscriptions to the passive server. existing is the active server's folder
 // status. If any of those folders is still missing its subscription afterwards,
 // that's logged and recorded in the checkpoint, so that the next push tries
-// again. No mail is at risk, so a failure doesn't fail the job.
-func (j *job) repairSubscriptions(ctx context.Context, existing status) {
+// again. No mail is at risk, so it only returns an error if it's interrupted.
+func (j *job) repairSubscriptions(ctx context.Context, existing status) error {
 	exists := func(name string) bool { return existing[name].GUID != "" }
 
 	// Add the subscriptions that only the active server has. Of those that only
@@ -32,6 +32,9 @@ func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 		repairErr = errors.Join(passive.Subscribe(ctx, missing), passive.Unsubscribe(ctx, obsolete))
 		onlyOn, err = j.diffSubscriptions(ctx)
 	}
+	if err != nil && !isCommandFailure(ctx, err) {
+		return err
+	}
 
 	// Don't warn about deleted, shared or public folders, which one server may
 	// be unable to list.
@@ -41,6 +44,7 @@ func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 		j.Logger.Warn("cannot replicate folder subscriptions", "mailbox", j.user, "folders", differing,
 			"error", errors.Join(err, repairErr))
 	}
+	return nil
 }
 
 // diffSubscriptions returns, for each server, the folders that are only

@@ -173,7 +173,12 @@ type Change struct {
 	MinUIDNext, MinHighestModSeq Number
 }
 
-// Update applies change to the named folder.
+// ignoreACLs turns off ACLs in both Dovecot 2.3 and 2.4 (see noTombstones).
+const ignoreACLs = "-o plugin/acl= -o acl_driver= "
+
+// Update applies change to the named folder. That requires the "a" (administer)
+// right, which a site may withhold from the owner, so it ignores ACLs unless
+// change is a UID bump.
 func (c Client) Update(ctx context.Context, name string, change Change) error {
 	var args []string
 	add := func(option string, value any, isSet bool) {
@@ -187,9 +192,13 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 	add("--min-highest-modseq", change.MinHighestModSeq, change.MinHighestModSeq != 0)
 
 	// A UID bump updates every folder and is safe to repeat, so it can use a
-	// pooled connection.
+	// pooled connection, which doesn't accept overrides.
 	isUIDBump := change.MinUIDNext != 0
-	_, err := c.execute(ctx, doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isUIDBump})
+	command := doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isUIDBump}
+	if !isUIDBump {
+		command.Name = ignoreACLs + command.Name
+	}
+	_, err := c.execute(ctx, command)
 	return err
 }
 

@@ -151,6 +151,30 @@ func TestFormerNameDoesNotHoldBackTheReport(t *testing.T) {
 	}
 }
 
+func TestDisabledOwnerKeepsTheRecordOfALoss(t *testing.T) {
+	for name, lose := range map[string]func(seededPair){
+		"wiped":     seededPair.wipeBoth,
+		"suspended": func(p seededPair) { p.loseVolume(local) },
+	} {
+		testWatchedPair(t, 3, func(seeded seededPair) {
+			p := &aliasedPair{seededPair: seeded}
+			p.listAliases()
+			p.runRounds()
+			lose(seeded)
+			p.runRounds()
+
+			p.failure = &doveadm.Outcome{Failure: "unknown user", ExitCode: doveadm.ExitUnknownUser}
+			for range 3 {
+				time.Sleep(2 * checkInterval)
+				p.runRounds()
+			}
+			if s := replication.ReadSummary(p, modelUser); s.Lost == 0 && !s.IsSuspended {
+				p.t.Errorf("%s: the loss was forgotten: %+v", name, s)
+			}
+		})
+	}
+}
+
 // The report names the failing mailbox, and the cluster decides whether to go ahead.
 func TestAliasOfAFailingMailboxDoesNotDelayASwitchover(t *testing.T) {
 	for _, start := range []func(*testing.T, int, func(seededPair)){testSeededPair, testWatchedPair} {

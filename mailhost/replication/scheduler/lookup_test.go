@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -128,6 +129,84 @@ func TestFolderThatAStatusMissesIsNotDeleted(t *testing.T) {
 		}
 		p.expect(peer, "Work", 3)
 	})
+}
+
+// alterStatus passes each status of the active server's own folders through
+// alter, along with its number, starting at 1.
+func (p seededPair) alterStatus(alter func(n int, rows []mailbox.Folder)) {
+	n := 0
+	p.intercept(func(s side, c doveadm.Command) ([]byte, error) {
+		if s != local || c.Name != "mailbox status" || !slices.Contains(c.Args, "*") {
+			return nil, nil
+		}
+		n++
+		rows := p.servers[s].(*modelServer).readStatus([]string{"*"})
+		alter(n, rows)
+		return json.Marshal(rows)
+	})
+}
+
+func TestUnderreportedModSeqAfterAFolderDeletionIsNotARollback(t *testing.T) {
+	for faulty := 1; faulty <= 8; faulty++ {
+		testWatchedPair(t, 3, func(p seededPair) {
+			p.saveTo("INBOX")
+			p.runRounds()
+			p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+			p.activation++ // forces a full comparison
+			p.alterStatus(func(n int, rows []mailbox.Folder) {
+				for i := range rows {
+					if n == faulty {
+						rows[i].HighestModSeq = 0
+					}
+				}
+			})
+
+			if r := p.runRound(); !r.isAllClear() {
+				p.t.Errorf("read %d: got %+v, want a clear report", faulty, r)
+			}
+			p.expect(peer, "Work", 0)
+		})
+	}
+}
+
+func TestUnconfirmedFolderListIsNotUsed(t *testing.T) {
+	testWatchedPair(t, 3, func(p seededPair) {
+		p.saveTo("INBOX")
+		p.alterStatus(func(n int, rows []mailbox.Folder) {
+			rows[slices.IndexFunc(rows, func(f mailbox.Folder) bool { return f.Name == "Work" })].GUID = fmt.Sprint("changing", n)
+		})
+
+		if r := p.runRound(); len(r.Failed) != 1 || !strings.Contains(r.Failed[0].Err.Error(), "list of folders keeps changing") {
+			p.t.Errorf("got %+v, want a failure to list the folders", r)
+		}
+		p.expect(peer, "Work", 3)
+	})
+}
+
+func TestInterruptedLookupDoesNotMakeSubscriptionsStale(t *testing.T) {
+	for _, isCanceled := range []bool{false, true} {
+		testSeededPair(t, 3, func(p seededPair) {
+			ctx, cancel := context.WithCancel(p.t.Context())
+			defer cancel()
+			p.intercept(func(_ side, c doveadm.Command) ([]byte, error) {
+				switch {
+				case c.Name != "mailbox list":
+					return nil, nil
+				case isCanceled:
+					cancel()
+					return nil, errLookup
+				}
+				return nil, errors.New("connection lost")
+			})
+			p.saveTo("Work")
+
+			m, _ := p.service.site.Open(modelUser)
+			m.Replicate(ctx, replication.Request{Activation: p.activation, Active: p.active, Began: time.Now(), Meter: new(replication.Meter)})
+			if replication.ReadSummary(p, modelUser).HasStaleSubscriptions {
+				p.t.Errorf("canceled: %t: the subscriptions are recorded as stale", isCanceled)
+			}
+		})
+	}
 }
 
 func TestOptionalWorkDoesNotStopReplication(t *testing.T) {

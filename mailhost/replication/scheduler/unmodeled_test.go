@@ -43,6 +43,9 @@ func TestRealDovecotsBeyondTheModel(t *testing.T) {
 		"restored folder":             {run: restoreFolder},
 		"restored under another name": {run: restoreFolderAsCopy},
 		"restored before a merge":     {run: restoreFolderBeforeMerge},
+		"restored without the right":  {run: restoreFolderWithoutAdminRight, settings: aclSettings},
+		"restored with a folder key":  {run: restoreFolderWithKey, settings: folderKeySettings},
+		"copied with a folder key":    {run: copyFolderWithKey, settings: folderKeySettings},
 		"renames during rounds":       {run: renameDuringRounds},
 		"renames on both servers":     {run: renameOnBothServers},
 		"rename and a duplicate":      {run: renameBeforeResubmission},
@@ -57,6 +60,12 @@ func TestRealDovecotsBeyondTheModel(t *testing.T) {
 		})
 	}
 }
+
+const (
+	aclSettings       = "mail_plugins = acl\nplugin {\nacl = vfile\n}\n"
+	folderKeySettings = "mail_plugins = mail_crypt\nmail_attribute_dict = file:%h/attributes\n" +
+		"plugin {\nmail_crypt_save_version = 0\n}\n"
+)
 
 // dovecotPair is a history on real servers. a is active at first.
 type dovecotPair struct {
@@ -172,14 +181,70 @@ func (s *realServer) restoreBackupAs(folder string) {
 }
 
 func restoreFolder(p dovecotPair) {
+	readValidity := func(s side) string {
+		return string(p.mustExecute(s, doveadm.Command{Name: "mailbox status", Args: []string{"uidvalidity", "Work"}}))
+	}
+	old := readValidity(local)
 	p.deleteWork()
 	p.a.restoreBackupAs("Work")
 	p.expectInSync(map[string]int{"INBOX": 2, "Work": 3})
+	if now := readValidity(local); now == old || now != readValidity(peer) {
+		p.t.Errorf("got %q and %q, want the same new value instead of %q", now, readValidity(peer), old)
+	}
 
 	p.a.runIMAP("DELETE Work")
 	p.expectInSync(map[string]int{"INBOX": 2})
 	p.a.restoreBackupAs("Work")
 	p.expectInSync(map[string]int{"INBOX": 2, "Work": 3})
+}
+
+func restoreFolderWithoutAdminRight(p dovecotPair) {
+	p.deleteWork()
+	p.a.runShell("echo 'owner lrwstipekx' >backup/dovecot-acl")
+	p.a.restoreBackupAs("Work")
+	p.expectInSync(map[string]int{"INBOX": 2, "Work": 3})
+}
+
+// encryptWork turns on folder keys in the user database, since setup rejects
+// them, and adds an encrypted message to Work.
+func (p dovecotPair) encryptWork() {
+	for _, s := range []*realServer{p.a, p.b} {
+		s.runShell("sed -i 's/$/userdb_mail_crypt_save_version=2 userdb_mail_crypt_curve=prime256v1/' users")
+	}
+	time.Sleep(2 * time.Second) // Dovecot checks the file once a second
+	p.save("Work", 1)
+	p.expectInSync(map[string]int{"INBOX": 2, "Work": 4})
+}
+
+func restoreFolderWithKey(p dovecotPair) {
+	p.encryptWork()
+	p.a.runShell("cp -a mail/home/attributes keys")
+	p.deleteWork()
+	p.a.runShell("cp -a keys mail/home/attributes")
+	p.replaceEncryptedFolder("Work")
+	p.expectInSync(map[string]int{"INBOX": 2, "New": 4})
+}
+
+func copyFolderWithKey(p dovecotPair) {
+	p.encryptWork()
+	p.a.runShell("cp -a mail/home/Maildir/.Work backup")
+	p.replaceEncryptedFolder("Old")
+	p.expectInSync(map[string]int{"INBOX": 2, "New": 4, "Work": 4})
+}
+
+// replaceEncryptedFolder restores the backup, and follows the resulting advice.
+func (p dovecotPair) replaceEncryptedFolder(name string) {
+	p.a.restoreBackupAs(name)
+	if r := p.round(); len(r.Failed) != 1 || !strings.Contains(r.Failed[0].Err.Error(), "has a mail_crypt key") {
+		p.t.Fatalf("got %+v, want advice about the key", r)
+	}
+
+	p.a.runIMAP("CREATE New", "SELECT "+name, "COPY 1:* New")
+	p.a.runShell("mv mail/home/Maildir/." + name + " replaced")
+	text := p.mustExecute(local, doveadm.Command{Name: "fetch", Args: []string{"text", "mailbox", "New"}})
+	if strings.Count(string(text), "Subject:") != 4 {
+		p.t.Fatalf("want four readable messages, got %q", text)
+	}
 }
 
 func restoreFolderAsCopy(p dovecotPair) {
