@@ -116,7 +116,7 @@ type checkpoint struct {
 	AcceptedLosses int `json:"Accepted"`    // still retained after the loss was accepted
 
 	// The latest run of disappearances from shared folders (see expected.go).
-	Vanished   int       `json:"Vanished"` // messages; a retry can count them again
+	Vanished   []string  `json:"Vanished"` // GUIDs of its first smallLoss+1 messages
 	VanishedAt time.Time `json:"VanishedAt"`
 
 	// Inventory lets us notice that both servers have lost the mail (see wipe.go).

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 )
@@ -101,7 +102,7 @@ func (a *mailAccess) isShared(ctx context.Context, now statusBySide, guid string
 // It copies the mail rather than moving it, so that the folder status that the
 // caller has read remains valid.
 func (j *job) keepMassDisappearance(ctx context.Context, vanished copies) error {
-	if len(vanished) == 0 || j.checkpoint.addVanished(len(vanished), time.Now()) <= smallLoss {
+	if len(vanished) == 0 || j.checkpoint.addVanished(vanished, time.Now()) <= smallLoss {
 		return nil
 	}
 
@@ -111,10 +112,31 @@ func (j *job) keepMassDisappearance(ctx context.Context, vanished copies) error 
 		return err
 	}
 
+	if err := j.checkRoomToKeep(ctx); err != nil {
+		j.Logger.Warn("many messages disappeared from shared folders, cannot keep them for 30 days",
+			"mailbox", j.user, "messages", len(unkept), "error", err)
+		return nil
+	}
+
 	j.Logger.Info("many messages disappeared from shared folders, keeping them for 30 days", "mailbox", j.user, "messages", len(unkept))
 	if err := j.hideMessages(ctx, byCopyWithoutTombstones, acceptedPrefix, unkept); err != nil {
 		return err
 	}
 	j.checkpoint.addAccepted(len(unkept))
 	return nil
+}
+
+// checkRoomToKeep returns an error if the passive server's accepted losses
+// already exceed the user's quota, or it's short of disk space. Without a limit,
+// a user could fill the disk by repeatedly having a shared folder emptied. We
+// don't make room by destroying older losses, which may be last copies. It
+// returns nil if it can't tell.
+func (j *job) checkRoomToKeep(ctx context.Context) error {
+	if excess, _ := j.findOverQuota(ctx, j.passive, acceptedPrefix+"*"); len(excess) > 0 { // best effort
+		return errors.New("the mail that is already kept exceeds the user's quota")
+	}
+	if err := checkDisks(ctx, j.clientOn(j.passive), "passive"); err != nil {
+		return err
+	}
+	return j.checkRoomToHold(ctx)
 }

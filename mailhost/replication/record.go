@@ -298,12 +298,19 @@ func (c *checkpoint) addAccepted(messages int)    { c.AcceptedLosses += messages
 
 // addVanished counts messages that have vanished from shared folders, and
 // returns the total since the last pause of more than maxDisappearanceGap.
-func (c *checkpoint) addVanished(messages int, now time.Time) int {
+// It stops counting above smallLoss, and ignores those that a retry finds again.
+func (c *checkpoint) addVanished(messages copies, now time.Time) int {
 	if now.Sub(c.VanishedAt) > maxDisappearanceGap {
-		c.Vanished = 0
+		c.Vanished = nil
 	}
-	c.Vanished, c.VanishedAt = c.Vanished+messages, now
-	return c.Vanished
+	c.VanishedAt = now
+
+	for _, m := range messages {
+		if len(c.Vanished) <= smallLoss && !slices.Contains(c.Vanished, m.GUID) {
+			c.Vanished = append(c.Vanished, m.GUID)
+		}
+	}
+	return len(c.Vanished)
 }
 
 // recordDecision records that an admin has decided how to lift a suspension.

@@ -137,3 +137,68 @@ func TestFailedACLLookupIsNeitherALossNorADeletion(t *testing.T) {
 		p.expect(peer, acceptedPrefix+"*", 30)
 	})
 }
+
+func TestMassDisappearancesAreOnlyKeptWhileThereIsRoom(t *testing.T) {
+	// With two mail disks, the copies aren't hard links.
+	const almostFull = `[{"FreeBytes":67108865}, {"MountPoint":"/srv","FreeBytes":67108865}, {"MountPoint":"/home","FreeBytes":67108865}]`
+	for name, c := range map[string]struct {
+		quota, disks string // an empty quota makes the lookup fail
+		want         int
+	}{
+		"within the quota":   {quota: "1000", want: 40},
+		"over the quota":     {quota: "2", want: 20},
+		"unknown quota":      {want: 40},
+		"full disk":          {quota: "1000", disks: `[{"FreeBytes":1}]`, want: 0},
+		"almost a full disk": {quota: "1000", disks: almostFull, want: 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testSeededPair(t, 60, func(p seededPair) {
+				p.shareWork(mayExpunge)
+				shared := p.service.site.Servers.(interceptedServers)
+				p.service.site.HasQuotaPlugin = true
+				p.interceptCommands(func(s side, command doveadm.Command) (string, error) {
+					switch {
+					case command.Name == "quota get" && c.quota == "":
+						return "", &doveadm.Outcome{Failure: "the database is down", ExitCode: 75}
+					case command.Name == "quota get":
+						return fmt.Sprintf(`[{"type":"STORAGE","limit":%q}]`, c.quota), nil
+					case command.IsHook && command.Args[0] == "disks":
+						return c.disks, nil
+					case command.Name == "mailbox status" && slices.Contains(command.Args, "vsize"):
+						return `[{"vsize":"60000"}]`, nil
+					}
+					return shared.intercept(s, command)
+				})
+
+				for range 2 {
+					p.loseFiles(20)
+					p.expectNoAlarm(p.runRounds())
+				}
+				p.expect(peer, "Work", 20)
+				p.expect(peer, acceptedPrefix+"*", c.want)
+				p.expectNoAlarm(p.outlastRetention())
+			})
+		})
+	}
+}
+
+func TestFailedAttemptsCountADisappearanceOnce(t *testing.T) {
+	testSeededPair(t, 40, func(p seededPair) {
+		p.shareWork(mayExpunge)
+		shared := p.service.site.Servers.(interceptedServers)
+		failures := 0
+		p.interceptCommands(func(s side, c doveadm.Command) (string, error) {
+			if c.Name == "sync" && failures < 2 {
+				failures++
+				return "", doveadmFailure("internal error")
+			}
+			return shared.intercept(s, c)
+		})
+
+		p.loseFiles(6)
+		p.runRounds()
+		p.expectNoAlarm(p.runRounds())
+		p.expect(peer, "Work", 34)
+		p.expect(peer, acceptedPrefix+"*", 0)
+	})
+}
