@@ -44,6 +44,10 @@ type Layout struct {
 
 	TrustsIndexes bool // doveadm may list a Maildir from its index alone, and so miss new files
 
+	// SharedQuotaRoots names the dict quota roots, such as "quota2", that keep
+	// one total for several users.
+	SharedQuotaRoots []string
+
 	HasListIndex     bool        // mailbox_list_index is enabled (the default)
 	HasQuotaPlugin   bool        // doveadm loads the quota plugin
 	HasACLPlugin     bool        // doveadm loads the acl plugin, and it's enabled for the user's own folders
@@ -123,6 +127,7 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
 	l.HasACLPlugin = all.enablesACLs("doveadm", l.inboxSection)
 	l.HasQuotaPlugin = all.loads("doveadm", "quota")
+	l.SharedQuotaRoots = all.findSharedQuotaRoots()
 	l.HasWelcomePlugin = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder

@@ -37,6 +37,24 @@ func TestPluginsOfAProtocol(t *testing.T) {
 	}
 }
 
+func TestSharedQuotaRootsAreFound(t *testing.T) {
+	for root, want := range map[string]string{
+		"dict:Domain:%d:proxy::quota":              "quota2",
+		"dict:Team:%{userdb:team}:proxy::quota":    "quota2",
+		"dict:Site:everyone:proxy::quota":          "quota2",
+		"dict:User quota::proxy::quota":            "",
+		"dict:User:%Lu:proxy::quota":               "",
+		"dict:User:%{username}@%d:proxy::quota":    "",
+		"dict:User::noenforcing:file:/srv/%d/%n/q": "",
+		"maildir:User:ns=:":                        "",
+	} {
+		all := parseLines("plugin {; quota = count:User; quota2 = " + root + "; }")
+		if got := strings.Join(all.findSharedQuotaRoots(), " "); got != want {
+			t.Errorf("%s: got %q, want %q", root, got, want)
+		}
+	}
+}
+
 func TestDoveadmNeedsAnACLBackend(t *testing.T) {
 	for lines, want := range map[string]bool{
 		"mail_plugins = acl; plugin {; acl = vfile; }":                     true,

@@ -142,6 +142,24 @@ func (a *configAdditions) warnAboutFilesystemQuota() {
 	}
 }
 
+var (
+	// dictQuotaUser captures the username field of a dict quota root.
+	dictQuotaUser = regexp.MustCompile(`^dict:[^:]*:((?:%\{[^}]*\}|[^:])+):`)
+	// userVariable matches a variable that differs for each user, with any modifiers.
+	userVariable = regexp.MustCompile(`%[A-Z]*([unh]|\{(user|username|home)\})`)
+)
+
+// findSharedQuotaRoots returns the dict quota roots that store their usage under
+// a name that isn't the user's, such as the domain. Dovecot 2.4 has no such roots.
+func (all settings) findSharedQuotaRoots() (roots []string) {
+	for _, s := range slices.Concat(all.find("plugin/quota"), all.find("plugin/quota[0-9]")) {
+		if match := dictQuotaUser.FindStringSubmatch(s.value); match != nil && !userVariable.MatchString(match[1]) {
+			roots = append(roots, s.name)
+		}
+	}
+	return roots
+}
+
 // moveWelcomeToHook makes our hook responsible for triggering the site's
 // welcome script, which the welcome plugin runs when Dovecot creates a user's
 // INBOX. After setup, it's often one of our doveadm commands that creates

@@ -27,7 +27,7 @@ func (j *job) recalculateQuotas(ctx context.Context) {
 			continue
 		}
 
-		err := j.clientOn(s).RecalculateQuota(ctx)
+		err := j.clientOn(s).RecalculateQuota(ctx, j.SharedQuotaRoots)
 		if err == nil {
 			j.checkpoint.setStaleQuota(s, false)
 			err = j.save()

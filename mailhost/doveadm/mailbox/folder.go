@@ -230,12 +230,26 @@ func (c Client) ReadQuota(ctx context.Context) (limit Number, err error) {
 
 // RecalculateQuota sets the user's recorded quota usage to that of the mail
 // that's there. It does nothing if the user has no quota root, or doveadm
-// doesn't load the plugin.
-func (c Client) RecalculateQuota(ctx context.Context) error {
-	err := c.run(ctx, "quota recalc")
+// doesn't load the plugin. skippedRoots names the Dovecot 2.3 quota roots to
+// leave alone, such as "quota2".
+func (c Client) RecalculateQuota(ctx context.Context, skippedRoots []string) error {
+	// An empty setting would also disable all later roots, so substitute a
+	// backend that stores nothing.
+	var options string
+	for _, root := range skippedRoots {
+		options += "-o plugin/" + root + "=dirsize:" + root + " "
+	}
+
+	err := c.run(ctx, options+"quota recalc")
 	if doveadm.HasExitCode(err, doveadm.ExitNotFound) || doveadm.HasExitCode(err, doveadm.ExitUsage) {
 		return nil
 	}
+	if err != nil {
+		return err
+	}
+
+	// A recalculation doesn't report an unreachable dict, but a lookup does.
+	_, err = c.ReadQuota(ctx)
 	return err
 }
 

@@ -70,3 +70,33 @@ func TestFailedQuotaRecalculationIsRetriedAfterARestart(t *testing.T) {
 		})
 	}
 }
+
+// With an unreachable dict, only the lookup fails.
+func TestSilentlyFailedQuotaRecalculationIsRetried(t *testing.T) {
+	testSeededPair(t, 40, func(p seededPair) {
+		p.service.site.HasQuotaPlugin, p.service.site.SharedQuotaRoots = true, []string{"quota2"}
+		isReachable, recalcs := false, 0
+		p.interceptCommands(func(_ side, c doveadm.Command) (string, error) {
+			switch {
+			case c.Name == "quota get" && !isReachable:
+				return "", &doveadm.Outcome{Failure: "cannot connect to the dict", ExitCode: 75}
+			case c.Name == "quota get":
+				return "[]", nil
+			case c.Name == "quota recalc":
+				t.Error("the shared root was overwritten")
+			case c.Name == "-o plugin/quota2=dirsize:quota2 quota recalc" && isReachable:
+				recalcs++
+			}
+			return "", nil
+		})
+		p.runRequest(replication.Reseed)
+		p.expectNoAlarm(p.runRounds())
+
+		isReachable = true
+		p.writeTo("Work")
+		p.runRounds()
+		if recalcs == 0 {
+			t.Error("the recalculation wasn't retried")
+		}
+	})
+}
