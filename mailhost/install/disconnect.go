@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"slices"
 	"time"
 
@@ -12,9 +14,11 @@ import (
 	"mailraft/internal/phrase"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/mariadb"
 	"mailraft/mailhost/postfix"
+	"mailraft/mailhost/replication/scheduler"
 	"mailraft/member/config"
 
 	"github.com/dustin/go-humanize/english"
@@ -258,7 +262,7 @@ func (h *host) removeCopy() error {
 		return err
 	}
 	disabledErr := checkDisabledAccounts(h.Database.Name, h.Database.LookupCopy(own))
-	if err := errors.Join(checkQuarantine(h.Database.Quarantine), disabledErr); err != nil {
+	if err := errors.Join(checkQuarantine(h.Database.Quarantine), h.checkKeptArchives(), disabledErr); err != nil {
 		return err
 	}
 
@@ -274,6 +278,25 @@ func checkQuarantine(q *api.Quarantine) error {
 		return nil
 	}
 	return fmt.Errorf("cannot disconnect yet: %s; then rerun this command", api.DescribeQuarantine(q))
+}
+
+// checkKeptArchives returns an error if this server has a removed user's archive
+// that doesn't expire, since it may have the only copy of lost mail.
+func (h *host) checkKeptArchives() error {
+	removed, err := scheduler.ListRemoved(h.ctx, dovecot.Layout{StateDir: system.Path(h.dovecot.StateDir)})
+	if err != nil {
+		return fmt.Errorf("cannot list the archives of removed users: %w", err)
+	}
+
+	for _, m := range removed {
+		// Look for the directory, because m.Server may be a former name or address.
+		if _, err := os.Lstat(system.Path(m.Path)); m.IsKept && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("cannot disconnect yet: %s may have the only copy of the mail of removed user %s; "+
+				"copy it elsewhere if you need it, and delete it with: %s; then rerun this command",
+				m.Path, m.User, phrase.ShellCommand("mailraft dovecot accept-loss --removed", m.User))
+		}
+	}
+	return nil
 }
 
 // checkDisabledAccounts returns an error if some of a disabled account's mail

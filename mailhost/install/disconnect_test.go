@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/textproto"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -15,6 +16,8 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/hostconfig"
+	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 )
 
 func TestDisconnectListsUnreplicatedDisabledAccounts(t *testing.T) {
@@ -37,6 +40,30 @@ func TestDisconnectListsQuarantinedMail(t *testing.T) {
 	quarantine := &api.Quarantine{Count: 1, Named: []api.QuarantinedMail{{Mailbox: "carl", Messages: 2}}}
 	if err := checkQuarantine(quarantine); err == nil || !strings.Contains(err.Error(), "carl") {
 		t.Errorf("got %v, want an error that names the mailbox", err)
+	}
+}
+
+func TestDisconnectRefusesWhileThisServerHasAKeptArchive(t *testing.T) {
+	for _, c := range []struct{ isKept, isHere bool }{{isKept: true, isHere: true}, {isKept: true}, {isHere: true}} {
+		s := newJoinedServer(t, "a")
+		own := &s.member.Status.Databases[0].Copies[1]
+		own.Replication, own.DataThrough = &api.Replication{}, mail.At(time.Now().Add(time.Hour))
+		h, err := newHost(t.Context(), s.options)
+		s.Must(err)
+		s.Must(h.loadDovecot())
+
+		archive := replication.RemovedMailbox{User: "carl", Path: "/srv/carl.mailraft-former-1", IsKept: c.isKept}
+		dir := system.Path(h.dovecot.StateDir + "/mailboxes")
+		s.Must(os.MkdirAll(dir, 0o700))
+		s.Must(statedir.Store(statedir.Dir(dir), replication.RemovedUsersFile, []replication.RemovedMailbox{archive}))
+		if c.isHere {
+			s.Must(os.MkdirAll(system.Path(archive.Path), 0o700))
+		}
+
+		err = Disconnect(t.Context(), s.options)
+		if want := c.isKept && c.isHere; (err != nil) != want || want && !strings.Contains(err.Error(), archive.Path) {
+			t.Errorf("%+v: got %v", c, err)
+		}
 	}
 }
 

@@ -94,6 +94,21 @@ func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []replic
 	return result.Affected, result.Removed, err
 }
 
+// ListRemoved returns the archived mailboxes of removed users, on either server
+// of a pair. l is this server's layout.
+func ListRemoved(ctx context.Context, l dovecot.Layout) ([]replication.RemovedMailbox, error) {
+	if dir := stateDirFor(l); !statedir.Load[knownPeer](dir, peerFile).IsDriver {
+		return replication.ListRemoved(dir), nil
+	}
+
+	c, err := OpenControl(ctx, l.Server())
+	if err != nil {
+		return nil, err
+	}
+	_, removed, err := c.ListMailboxes(ctx)
+	return removed, err
+}
+
 // ListMessages returns user's quarantined messages and those accepted as lost.
 // If the mailbox is suspended, it also returns the messages that exist only on
 // the passive server.
