@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/rpc"
@@ -107,6 +108,9 @@ func (p *peerLoad) measure(ctx context.Context) (load admission.Load, err error)
 			return load, nil
 		}
 		p.conn.Close()
+	}
+	if ctx.Err() != nil {
+		return load, fmt.Errorf("%s did not answer: %w", p.addr, ctx.Err())
 	}
 
 	link, err := hostconfig.ReadLink(ctx)
