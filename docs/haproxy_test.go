@@ -19,7 +19,7 @@ var haproxyEdits = []struct{ pattern, replacement string }{
 	{pattern: `nbsrv\(users\)`, replacement: "nbsrv(imap)"},
 	{pattern: `{{\.Database\.Name}}`, replacement: "DB1"},
 	// Admission control needs mailraft-host.
-	{pattern: `(?s)    # Serve queued clients.*?set-priority-class.*?\n`, replacement: ""},
+	{pattern: `(?s)    # Serve queued clients.*?set-priority-class int.*?\n`, replacement: ""},
 	{pattern: `(?s)    # For a while after an activation.*?use_backend.*?\n`, replacement: ""},
 	{pattern: ` send-proxy-v2`, replacement: ""},
 	{
