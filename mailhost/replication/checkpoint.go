@@ -87,8 +87,8 @@ type checkpoint struct {
 	// IsBumpMissing means that the active mailbox was used without a UID bump.
 	// Jobs recheck and report this until it's fixed.
 	IsBumpMissing bool `json:"IsUnclaimed"`
-	// Bumped holds a server's status if it differs from Folders only by a UID
-	// bump that we haven't pushed, and is otherwise nil (see postponeComparison).
+	// Bumped holds a server's status just after a UID bump that we haven't
+	// pushed, and is otherwise nil (see postponeComparison).
 	Bumped statusBySide `json:"Bumped"`
 	// IsPushDue means that a job has found work to do, and no push has been
 	// verified since.

@@ -157,7 +157,7 @@ func (now status) soleShrunkFolder(prev status) (guid string) {
 // while another process is writing to a Maildir.
 func (j *job) readFoldersOn(ctx context.Context, s Side) (status, error) {
 	folders, err := j.readStatus(ctx, s, j.FolderPatterns...)
-	if err == nil && folders.isBehind(j.checkpoint.Folders[s]) {
+	if err == nil && j.checkpoint.hasGoneBackward(s, folders) {
 		return j.readStatus(ctx, s, j.FolderPatterns...)
 	}
 	return folders, err

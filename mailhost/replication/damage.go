@@ -51,7 +51,7 @@ func (c *checkpoint) evaluate(now statusBySide, all copies, active Side, wasInSy
 		IsMerging:            c.NeedsMerge,
 		WasInSync:            wasInSync,
 		IsSuspended:          c.isSuspended(),
-		IsActiveBehind:       now[active].isBehind(c.Folders[active]),
+		IsActiveBehind:       c.hasGoneBackward(active, now[active]),
 		IsPassiveBehind:      now[passive].isBehind(c.Folders[passive]),
 		IsActiveAccountedFor: c.tombstonesAddUp(now[active], all, active),
 		Entries:              c.lossEntries(now[passive], all, passive),

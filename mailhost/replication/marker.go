@@ -102,6 +102,13 @@ func (now status) isBumpOf(prev status, block uint64) bool {
 
 func (c *checkpoint) hasUnpushedBump() bool { return c.Bumped[Local] != nil || c.Bumped[Peer] != nil }
 
+// hasGoneBackward reports whether now, the status of server s, is behind the last
+// push or a later bump. The marker can outlive a lost bump, so the hook wouldn't
+// repeat it.
+func (c *checkpoint) hasGoneBackward(s Side, now status) bool {
+	return now.isBehind(c.Folders[s]) || now.isBehind(c.Bumped[s])
+}
+
 // inSyncStatus returns the status that server s had when it was last in sync.
 func (c *checkpoint) inSyncStatus(s Side) status {
 	if c.Bumped[s] != nil {

@@ -61,7 +61,8 @@ func (c *checkpoint) recordPush(p verifiedPush) {
 
 	c.recordDeletedFolders(p.folders)
 	c.Folders, c.RemovedStatus, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
-	c.PushActivation, c.Through, c.IsPushDue = p.activation, p.began, false
+	c.PushActivation, c.Through = p.activation, p.began
+	c.Bumped, c.IsPushDue = statusBySide{}, false
 	c.recordInventory(nil, p.began)
 	// UnfinishedPush has to stay set if this push could have replicated only half
 	// of a move.
@@ -106,7 +107,9 @@ func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerpri
 func (c *checkpoint) recordBumpOnly(s Side, current status) { c.Bumped[s] = current }
 
 // recordPushDue ends any postponement of the comparison, even if the push fails.
-func (c *checkpoint) recordPushDue() { c.Bumped, c.IsPushDue = statusBySide{}, true }
+// The active server's bump stays on record until it has been pushed, so that
+// losing it counts as a rollback.
+func (c *checkpoint) recordPushDue(passive Side) { c.Bumped[passive], c.IsPushDue = nil, true }
 
 // recordArchive records that the passive mailbox was archived for a reseed. It
 // clears the last push, so the next one will be an initial sync.
@@ -116,7 +119,7 @@ func (c *checkpoint) recordArchive(activeStatus status, now time.Time) {
 	c.recordDeletedFolders(statusBySide{activeStatus})
 	c.recordInventory(activeStatus, now)
 	c.Folders, c.ExpungedStatus, c.SyncState = statusBySide{}, [2]folder{}, ""
-	c.UnfinishedPush = unfinishedPush{}
+	c.Bumped, c.UnfinishedPush = statusBySide{}, unfinishedPush{}
 	// The reseed is no longer pending.
 	c.applyEvent(passiveReplaced)
 	c.Damage, c.LastConflict = Emptied, ""

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/replication"
 )
 
 // testIdlePair is like testWatchedPair, but starts just after a daily scan.
@@ -121,6 +122,34 @@ func TestDailyScanFindsARollbackBehindABump(t *testing.T) {
 			t.Errorf("the loss wasn't reported: %+v", r)
 		}
 	})
+}
+
+func TestLosingAPostponedBumpIsARollback(t *testing.T) {
+	for name, lift := range map[string]func(seededPair){
+		"accept-loss": func(p seededPair) { p.runRequest(replication.AcceptLoss) },
+		"recover":     func(p seededPair) { p.runRequest(replication.RecoverMissing) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			testIdlePair(t, func(p seededPair) {
+				p.activate()
+				p.runRounds()
+				before := *p.readFolder(peer, "Work")
+				p.servers[peer].logIn()
+				p.expectNoComparison()
+
+				work := p.readFolder(peer, "Work")
+				work.next, work.modSeq = before.next, before.modSeq // the marker survives
+				p.runRounds()
+				p.restartService()
+				if r := p.awaitDailyScan(); !r.hasSuspension() {
+					p.t.Fatalf("the mailbox isn't suspended: %+v", r)
+				}
+
+				lift(p)
+				p.expectNoAlarm(p.runRounds())
+			})
+		})
+	}
 }
 
 // failingSync is a site on which every "doveadm sync" fails.
