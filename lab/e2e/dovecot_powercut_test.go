@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"mailraft/lab/powercut"
+	"mailraft/mailhost/hook"
 	"mailraft/mailhost/userfiles"
 )
 
@@ -73,6 +74,12 @@ func cutPowerAfterBump(t *testing.T, site dovecotSite, fileSystem string) {
 	runCommand(t, "rm", "-f", acl) // the next bump recreates it on Dovecot 2.4
 	runCommand(t, "sync", "--file-system", d.home("ann"), d.indexDir("ann"))
 
+	// Replication can read the status between the bump and the rewrite of
+	// dovecot.index, which brings the list index up to date.
+	readStatus := "doveadm -c " + d.config() + " mailbox status -u ann 'messages uidnext uidvalidity highestmodseq guid' '*'"
+	wrapDoveadm(t, d.dir, `case "$*" in *mail_index_rewrite*) `+readStatus+" >status;; esac")
+	editHookSettings(t, d.dir, func(s *hook.Settings) { s.BaseDir = d.dir + "/run" }) // keep using the doveadm server
+
 	d.run(d.hook(), "announce", "4", "0")
 	d.imap("SELECT Work", `STORE 1 +FLAGS \Answered`)
 	d.kill()
@@ -82,6 +89,9 @@ func cutPowerAfterBump(t *testing.T, site dovecotSite, fileSystem string) {
 	}
 	if log, _ := os.ReadFile(d.dir + "/errors.log"); strings.Contains(string(log), "syncing all disks") {
 		t.Error("the hook fell back to a global sync")
+	}
+	if status, _ := os.ReadFile(d.dir + "/status"); site.format != "" && !strings.Contains(string(status), "uidnext=262144") {
+		t.Errorf("the status before the rewrite was %q", status)
 	}
 	for _, disk := range disks {
 		if err := disk.CutPower(); err != nil {

@@ -31,10 +31,14 @@ const (
 	blockSize = 1 << 16
 	maxBlocks = 1<<16 - 1 // UIDs are 32 bits
 
+	// batchSize is the number of folders that are bumped, synced and recorded
+	// together, and so the most work that a timeout can waste.
+	batchSize = 50
+
 	// Dovecot rereads the folder list for every command, which makes mailboxes
-	// with many folders slow to bump. We split the folders into batches of at
-	// least minBatchSize and give each batch its own connection.
-	maxConnections, minBatchSize = 3, 100
+	// with many folders slow to bump. If there are more than manyFolders to do,
+	// each batch is spread over maxConnections connections.
+	maxConnections, manyFolders = 3, 100
 )
 
 // planBump returns the change that moves f to the next of this server's blocks
@@ -81,6 +85,10 @@ func (a *account) readMarker() (m userfiles.Marker) {
 		return err
 	})
 	return m
+}
+
+func (a *account) writeMarker(m userfiles.Marker) error {
+	return a.owner.impersonate(func() error { return userfiles.WriteMarker(a.home, m) })
 }
 
 // bumpUIDs bumps every folder to at least block, unless the marker shows a
@@ -173,9 +181,8 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 
 	// Write the marker first. If the replication service saw bumped UIDs
 	// without one, it would consider the mailbox damaged.
-	writeMarker := func() error { return userfiles.WriteMarker(a.home, m) }
 	m.State = userfiles.Begun
-	if err := a.owner.impersonate(writeMarker); err != nil {
+	if err := a.writeMarker(m); err != nil {
 		return err
 	}
 
@@ -199,12 +206,12 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 	default:
 		m.State, m.BumpedFolders = userfiles.Done, nil
 	}
-	return errors.Join(err, a.owner.impersonate(writeMarker))
+	return errors.Join(err, a.writeMarker(m))
 }
 
 // bumpFolders bumps the outstanding folders and adds each one's GUID to
-// m.BumpedFolders. Their counters are on disk when it returns. It continues past
-// broken folders and returns the first error.
+// m.BumpedFolders once its counters are on disk. It saves the marker between
+// batches. It continues past broken folders and returns the first error.
 //
 // After a switchover, a mailbox may be exempt from the bump because we already
 // know every UID that the other server used (exemption.go). In that case,
@@ -212,13 +219,7 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 // being bumped.
 func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 	folders, firstErr := a.listFolders(ctx)
-	if firstErr == nil && len(m.BumpedFolders) == 0 && a.isExempt(a.user, folders, m.Block) {
-		for _, f := range folders {
-			m.BumpedFolders = append(m.BumpedFolders, f.GUID)
-		}
-		a.makeDurable(ctx, folders) // replication may only just have written the counters
-		return nil
-	}
+	isExempt := firstErr == nil && len(m.BumpedFolders) == 0 && a.isExempt(a.user, folders, m.Block)
 
 	// Skip finished folders, since bumping them again would waste blocks. Put
 	// INBOX first, because a delivery may time out before we get through the
@@ -228,15 +229,47 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 		folders[0], folders[i] = folders[i], folders[0]
 	}
 
+	connections := 1
+	if len(folders) > manyFolders {
+		connections = maxConnections
+	}
+
+	for i, batch := range slices.Collect(slices.Chunk(folders, batchSize)) {
+		// Save our progress, in case withHardTimeout ends the process.
+		if i > 0 {
+			if err := cmp.Or(ctx.Err(), a.writeMarker(*m)); err != nil {
+				return cmp.Or(firstErr, err)
+			}
+		}
+
+		if !isExempt {
+			var err error
+			batch, err = a.bumpBatch(ctx, batch, m.Block, connections)
+			firstErr = cmp.Or(firstErr, err)
+		}
+		// Sync exempt folders too, since replication may only just have written their counters.
+		if err := a.makeDurable(ctx, batch); err != nil {
+			return cmp.Or(firstErr, err)
+		}
+		for _, f := range batch {
+			m.BumpedFolders = append(m.BumpedFolders, f.GUID)
+		}
+	}
+	return firstErr
+}
+
+// bumpBatch returns the folders that it managed to bump, and the first error.
+func (a *account) bumpBatch(ctx context.Context, batch []mailbox.Folder, block uint64, connections int) (done []mailbox.Folder, _ error) {
+	var firstErr error
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	for batch := range slices.Chunk(folders, max(len(folders)/maxConnections+1, minBatchSize)) {
+	for share := range slices.Chunk(batch, len(batch)/connections+1) {
 		wg.Go(func() {
-			for _, f := range batch {
-				err := a.bumpFolder(ctx, f, m.Block)
+			for _, f := range share {
+				err := a.bumpFolder(ctx, f, block)
 				mu.Lock()
 				if err == nil {
-					m.BumpedFolders = append(m.BumpedFolders, f.GUID)
+					done = append(done, f)
 				}
 				firstErr = cmp.Or(firstErr, err)
 				mu.Unlock()
@@ -244,9 +277,7 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 		})
 	}
 	wg.Wait()
-
-	a.makeDurable(ctx, slices.DeleteFunc(folders, func(f mailbox.Folder) bool { return !slices.Contains(m.BumpedFolders, f.GUID) }))
-	return firstErr
+	return done, firstErr
 }
 
 func (a *account) bumpFolder(ctx context.Context, f mailbox.Folder, block uint64) error {

@@ -18,9 +18,11 @@ import (
 //
 // If it can't sync the individual files, it syncs all file systems. Failing would
 // cause another bump, and a persistent error would use up UIDs at every login.
-func (a *account) makeDurable(ctx context.Context, folders []mailbox.Folder) {
+// It only returns an error if it runs out of time, because a global sync would
+// then add to the load, and be unlikely to finish.
+func (a *account) makeDurable(ctx context.Context, folders []mailbox.Folder) error {
 	if len(folders) == 0 {
-		return
+		return nil
 	}
 
 	// A bump that has timed out still saves its progress, so allow some of
@@ -29,10 +31,14 @@ func (a *account) makeDurable(ctx context.Context, folders []mailbox.Folder) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), max(time.Until(deadline), 0)+3*time.Second)
 	defer cancel()
 
-	if err := a.syncCounters(ctx, folders); err != nil {
-		logError(fmt.Errorf("syncing all disks, because the UID bump for %s could not be synced separately: %w", a.user, err))
-		unix.Sync()
+	err := a.syncCounters(ctx, folders)
+	if err == nil || ctx.Err() != nil {
+		return err
 	}
+
+	logError(fmt.Errorf("syncing all disks, because the UID bump for %s could not be synced separately: %w", a.user, err))
+	unix.Sync()
+	return nil
 }
 
 // syncCounters fsyncs whatever Dovecot hasn't. It detects the mailbox format
@@ -76,10 +82,15 @@ func (a *account) syncDbox(ctx context.Context, folders []mailbox.Folder) error 
 		return err
 	}
 
-	// Reading the status applies the log. Only a doveadm process honors overrides.
+	// Reading the status applies the log, unless the list index can answer, as it
+	// can once anyone else has read it. Only a doveadm process honors overrides.
+	rewrite := []string{"mailbox_list_index=no", "mail_index_rewrite_max_log_bytes=1", "mail_fsync=always"}
 	server := a.server
-	server.Overrides = slices.Concat(server.Overrides, []string{"mail_index_rewrite_max_log_bytes=1", "mail_fsync=always"})
+	server.Overrides = slices.Concat(server.Overrides, rewrite)
 	_, rewriteErr := mailbox.Client{Server: server.Execute, User: a.user}.Status(ctx, indexed...)
+	if ctx.Err() != nil {
+		return errors.Join(err, rewriteErr)
+	}
 	logError(rewriteErr) // a global sync wouldn't help
 	return err
 }
