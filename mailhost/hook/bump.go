@@ -32,8 +32,9 @@ const (
 	maxBlocks = 1<<16 - 1 // UIDs are 32 bits
 
 	// batchSize is the number of folders that are bumped, synced and recorded
-	// together, and so the most work that a timeout can waste.
-	batchSize = 50
+	// together, and so the most work that a timeout can waste. An unfinished
+	// bump resumes with smaller batches, since it might never finish a full one.
+	batchSize, resumedBatchSize = 50, 5
 
 	// Dovecot rereads the folder list for every command, which makes mailboxes
 	// with many folders slow to bump. If there are more than manyFolders to do,
@@ -179,6 +180,11 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 		m = userfiles.Marker{Block: block}
 	}
 
+	size := batchSize
+	if m.State == userfiles.Begun {
+		size = resumedBatchSize
+	}
+
 	// Write the marker first. If the replication service saw bumped UIDs
 	// without one, it would consider the mailbox damaged.
 	m.State = userfiles.Begun
@@ -189,10 +195,10 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 	// The user is let in even if the bump fails, so retry once. disableACLs
 	// also switches to separate doveadm processes, so the retry helps whether
 	// the cause was missing rights or an overloaded doveadm server.
-	err := a.bumpFolders(ctx, &m)
+	err := a.bumpFolders(ctx, &m, size)
 	if err != nil && ctx.Err() == nil {
 		a.disableACLs()
-		err = a.bumpFolders(ctx, &m)
+		err = a.bumpFolders(ctx, &m, size)
 	}
 
 	// An incomplete bump stays in the Begun state, with the GUIDs of the
@@ -211,13 +217,14 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 
 // bumpFolders bumps the outstanding folders and adds each one's GUID to
 // m.BumpedFolders once its counters are on disk. It saves the marker between
-// batches. It continues past broken folders and returns the first error.
+// batches of the given size. It continues past broken folders and returns the
+// first error.
 //
 // After a switchover, a mailbox may be exempt from the bump because we already
 // know every UID that the other server used (exemption.go). In that case,
 // provided that no folder has been bumped yet, all folders are added without
 // being bumped.
-func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
+func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, size int) error {
 	folders, firstErr := a.listFolders(ctx)
 	isExempt := firstErr == nil && len(m.BumpedFolders) == 0 && a.isExempt(a.user, folders, m.Block)
 
@@ -234,7 +241,7 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker) error {
 		connections = maxConnections
 	}
 
-	for i, batch := range slices.Collect(slices.Chunk(folders, batchSize)) {
+	for i, batch := range slices.Collect(slices.Chunk(folders, size)) {
 		// Save our progress, in case withHardTimeout ends the process.
 		if i > 0 {
 			if err := cmp.Or(ctx.Err(), a.writeMarker(*m)); err != nil {

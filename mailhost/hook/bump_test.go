@@ -54,6 +54,20 @@ func TestBumpSavesItsProgressAfterEachBatch(t *testing.T) {
 	}
 }
 
+func TestResumedBumpUsesSmallBatches(t *testing.T) {
+	a := newScriptedAccount(t, `case "$*" in *update*F7) cp `+userfiles.MarkerFile+` snapshot;; esac`)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	if err := errors.Join(a.writeMarker(userfiles.Marker{Block: 4, State: userfiles.Begun}), a.bumpLocked(ctx, 4)); err != nil {
+		t.Fatal(err)
+	}
+
+	text, err := os.ReadFile(a.home + "/snapshot")
+	if m := userfiles.ParseMarker(string(text)); len(m.BumpedFolders) != resumedBatchSize {
+		t.Errorf("during the second batch, the marker was %q: %v", m, err)
+	}
+}
+
 func TestSyncThatTimesOutFailsInsteadOfSyncingAllDisks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the grace period")
