@@ -21,49 +21,57 @@ const maxLoginQueueTime = 30 * time.Second
 // doesn't cause a failover, since the load would follow the users.
 type loginCheck struct {
 	kind         api.FindingKind
-	countWaiting func(context.Context) int
+	countWaiting loginCounter
 	queuedSince  time.Time // zero if the last run found no queue
 }
 
-func newLoginCheck(kind api.FindingKind, countWaiting func(context.Context) int) *check {
+// loginCounter returns the number of waiting clients that keep a check's timer
+// running, and how many of them the check should report.
+type loginCounter func(context.Context) (waiting, reported int)
+
+func newLoginCheck(kind api.FindingKind, countWaiting loginCounter) *check {
 	c := newCheck(kind, (&loginCheck{kind: kind, countWaiting: countWaiting}).run)
 	c.isImmediate = true // loginCheck does its own confirming
 	return c
 }
 
 func (c *loginCheck) run(ctx context.Context, _ runInfo) []api.Finding {
-	waiting := c.countWaiting(ctx)
+	waiting, reported := c.countWaiting(ctx)
 	switch {
 	case waiting < doveadm.LoginQueueThreshold:
 		c.queuedSince = time.Time{}
 	case c.queuedSince.IsZero():
 		c.queuedSince = time.Now()
-	case time.Since(c.queuedSince) >= maxLoginQueueTime:
-		return newFinding(c.kind, "%d clients are waiting", waiting)
+	case time.Since(c.queuedSince) >= maxLoginQueueTime && reported >= doveadm.LoginQueueThreshold:
+		return newFinding(c.kind, "%d clients are waiting", reported)
 	}
 	return nil
 }
 
 // loginQueues divides the waiting clients into those that admission control
-// accounts for, and the rest. Each is counted once, so that logins that stall
-// during admission can't go unreported.
+// accounts for, and the rest. Each is reported once, so that logins that stall
+// during admission can't go unreported. Dovecot's queue keeps both timers
+// running, because it passes back and forth when few logins finish.
 type loginQueues struct {
 	inDovecot, inProxy func(context.Context) int
 	isAdmitting        func() bool // may be nil
 }
 
-func (q loginQueues) countExpected(ctx context.Context) int {
+func (q loginQueues) countExpected(ctx context.Context) (waiting, reported int) {
+	inProxy := q.inProxy(ctx)
+	waiting = inProxy + q.inDovecot(ctx)
 	if q.isDovecotControlled() {
-		return q.inProxy(ctx) + q.inDovecot(ctx)
+		return waiting, waiting
 	}
-	return q.inProxy(ctx)
+	return waiting, inProxy
 }
 
-func (q loginQueues) countUnexpected(ctx context.Context) int {
+func (q loginQueues) countUnexpected(ctx context.Context) (waiting, reported int) {
+	waiting = q.inDovecot(ctx)
 	if q.isDovecotControlled() {
-		return 0
+		return waiting, 0
 	}
-	return q.inDovecot(ctx)
+	return waiting, waiting
 }
 
 func (q loginQueues) isDovecotControlled() bool { return q.isAdmitting != nil && q.isAdmitting() }

@@ -17,7 +17,7 @@ func TestOnlyALastingLoginQueueIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reportedAt []int
 		var waiting int
-		c := &loginCheck{kind: api.FindingLoginsQueued, countWaiting: func(context.Context) int { return waiting }}
+		c := &loginCheck{kind: api.FindingLoginsQueued, countWaiting: func(context.Context) (int, int) { return waiting, waiting }}
 		for _, count := range []int{3, 3, 3, 3, 900, 500, 100, 0, 900, 800, 700, 600, 500, 2} {
 			waiting = count
 			if hasKind(c.run(t.Context(), runInfo{}), api.FindingLoginsQueued) {
@@ -36,10 +36,30 @@ func TestAdmissionDoesNotHideDovecotsQueue(t *testing.T) {
 	count := func(n int) func(context.Context) int { return func(context.Context) int { return n } }
 	for isAdmitting, want := range map[bool][2]int{true: {120, 0}, false: {100, 20}} {
 		q := loginQueues{inDovecot: count(20), inProxy: count(100), isAdmitting: func() bool { return isAdmitting }}
-		if got := [2]int{q.countExpected(t.Context()), q.countUnexpected(t.Context())}; got != want {
+		_, expected := q.countExpected(t.Context())
+		_, unexpected := q.countUnexpected(t.Context())
+		if got := [2]int{expected, unexpected}; got != want {
 			t.Errorf("admitting: %t; got %v expected and unexpected clients, want %v", isAdmitting, got, want)
 		}
 	}
+}
+
+func TestQueueIsReportedWhileAdmissionKeepsLosingControl(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		count := func(n int) func(context.Context) int { return func(context.Context) int { return n } }
+		var isAdmitting bool
+		q := loginQueues{inDovecot: count(20), inProxy: count(0), isAdmitting: func() bool { return isAdmitting }}
+		queued, held := newLoginCheck(api.FindingLoginsQueued, q.countUnexpected), newLoginCheck(api.FindingLoginsHeld, q.countExpected)
+
+		for run := range 9 {
+			isAdmitting = run%3 == 0
+			found := slices.Concat(queued.run(t.Context(), runInfo{}), held.run(t.Context(), runInfo{}))
+			if run >= 3 && (len(found) != 1 || hasKind(found, api.FindingLoginsHeld) != isAdmitting) {
+				t.Errorf("run %d, admitting: %t: found %v", run, isAdmitting, found)
+			}
+			time.Sleep(reportInterval)
+		}
+	})
 }
 
 func TestHeldClientsAreCounted(t *testing.T) {
