@@ -58,9 +58,9 @@ func (j *job) resolveAlias(ctx context.Context) error {
 // yieldToOwner turns a name that both servers deny into an alias if another name
 // has taken over its mailbox, as when an account is renamed. Its checkpoint
 // would otherwise fall further behind with every change.
-func (j *job) yieldToOwner(ctx context.Context) error {
+func (j *job) yieldToOwner(ctx context.Context, isLossAccepted bool) error {
 	// The new owner starts without a checkpoint, so ours is the only record of the loss.
-	if j.checkpoint.Inventory.Lost > 0 || j.checkpoint.isSuspended() {
+	if hasLoss := j.checkpoint.Inventory.Lost > 0 || j.checkpoint.isSuspended(); hasLoss && !isLossAccepted {
 		return nil
 	}
 
@@ -75,6 +75,21 @@ func (j *job) yieldToOwner(ctx context.Context) error {
 
 	j.checkpoint.recordAlias(owner)
 	return errors.Join(j.Forget(j.user), j.save())
+}
+
+// replyWithoutMailbox completes any admin request in a job that ends early,
+// with err or because the name is an alias, and returns the job's error. The
+// request normally fails with err, but an admin can still accept the loss that
+// keeps a former name from yielding to the new owner.
+func (j *job) replyWithoutMailbox(ctx context.Context, err error) error {
+	isAccepting := j.AdminRequest != nil && j.AdminRequest.Action == AcceptLoss
+	if isAccepting && errors.Is(j.explainAccountError(ctx, err), errDeniedOnBoth) {
+		if yieldErr := j.yieldToOwner(ctx, true /* isLossAccepted */); j.checkpoint.AliasOf != "" {
+			note := "This mailbox is now replicated as " + j.checkpoint.AliasOf + ", so only the old name's record was cleared."
+			return cmp.Or(j.replyToAdmin(ctx, Answer{Notes: []string{note}}, yieldErr), err)
+		}
+	}
+	return j.replyToAdmin(ctx, Answer{}, err)
 }
 
 // lookupPathOf returns the directory of another name's INBOX on the active server.

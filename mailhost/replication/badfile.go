@@ -125,7 +125,8 @@ func (j *job) renewCopiedFolderIDs(ctx context.Context, f statusBySide) (statusB
 		if isRestored {
 			change.UIDValidity = one.nextUIDValidity()
 		}
-		j.Logger.Info("giving a copied or restored folder a new GUID", "mailbox", j.user, "folder", name)
+		// If the folder's key is only restored later, the admin will need the old GUID.
+		j.Logger.Info("giving a copied or restored folder a new GUID", "mailbox", j.user, "folder", name, "old_guid", one.GUID)
 		if err := j.clientOn(j.active).Update(ctx, name, change); err != nil {
 			return f, err
 		}

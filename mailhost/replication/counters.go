@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
@@ -174,14 +175,14 @@ func (j *job) readFolders(ctx context.Context) (all statusBySide, err error) {
 
 	// doveadm lists the folders and then opens them, so it skips one that's
 	// renamed in between. Before a folder counts as deleted, two consecutive
-	// results have to agree.
-	isConfirmed := all[j.active].hasFoldersOf(all[j.passive])
+	// results have to agree. Ignore new folders, which an import keeps creating.
+	isConfirmed := len(all[j.active].listAbsent(all[j.passive])) == 0
 	for n := 0; n < syncAttempts && !isConfirmed; n++ {
 		previous := all[j.active]
 		if all[j.active], err = j.readFoldersOn(ctx, j.active); err != nil {
 			return all, err
 		}
-		isConfirmed = all[j.active].hasFoldersOf(previous) && previous.hasFoldersOf(all[j.active])
+		isConfirmed = slices.Equal(all[j.active].listAbsent(all[j.passive]), previous.listAbsent(all[j.passive]))
 	}
 	if !isConfirmed {
 		return all, errors.New("the list of folders keeps changing on the active server")

@@ -75,6 +75,16 @@ func (a *mailAccess) describeKeptMail(ctx context.Context, s Side) string {
 // guard.go) and then reseeding it could fill a disk, which would stop everyone's
 // replication. It returns nil if it can't tell.
 func (a *mailAccess) checkRoomToHold(ctx context.Context) error {
+	return a.checkRoomToCopy(ctx, "two more copies of the mailbox", func() number {
+		size, _ := a.clientOn(a.passive).MeasureSize(ctx, a.FolderPatterns...) // best effort
+		return 2 * number(size)
+	})
+}
+
+// checkRoomToCopy returns an error if copying mail within the passive mailbox
+// could fill a disk. what describes the copies, and measure returns their size
+// in bytes. It returns nil if it can't tell.
+func (a *mailAccess) checkRoomToCopy(ctx context.Context, what string, measure func() number) error {
 	disks, _ := a.clientOn(a.passive).MeasureDisks(ctx) // best effort
 	if len(disks) < 2 {
 		return nil
@@ -86,10 +96,10 @@ func (a *mailAccess) checkRoomToHold(ctx context.Context) error {
 		return nil
 	}
 
-	size, _ := a.clientOn(a.passive).MeasureSize(ctx, a.FolderPatterns...) // best effort
+	size := measure()
 	for _, d := range disks {
-		if d.FreeBytes < 2*uint64(size)+minFreeBytes {
-			return fmt.Errorf("disk %s on %s has no room for two more copies of the mailbox", d.MountPoint, d.Host)
+		if d.FreeBytes < uint64(size)+minFreeBytes {
+			return fmt.Errorf("disk %s on %s has no room for %s", d.MountPoint, d.Host, what)
 		}
 	}
 	return nil

@@ -112,7 +112,7 @@ func (j *job) keepMassDisappearance(ctx context.Context, vanished copies) error 
 		return err
 	}
 
-	if err := j.checkRoomToKeep(ctx); err != nil {
+	if err := j.checkRoomToKeep(ctx, unkept); err != nil {
 		j.Logger.Warn("many messages disappeared from shared folders, cannot keep them for 30 days",
 			"mailbox", j.user, "messages", len(unkept), "error", err)
 		return nil
@@ -127,16 +127,25 @@ func (j *job) keepMassDisappearance(ctx context.Context, vanished copies) error 
 }
 
 // checkRoomToKeep returns an error if the passive server's accepted losses
-// already exceed the user's quota, or it's short of disk space. Without a limit,
+// already exceed the user's quota, or messages wouldn't fit. Without a limit,
 // a user could fill the disk by repeatedly having a shared folder emptied. We
 // don't make room by destroying older losses, which may be last copies. It
 // returns nil if it can't tell.
-func (j *job) checkRoomToKeep(ctx context.Context) error {
+func (j *job) checkRoomToKeep(ctx context.Context, messages copies) error {
 	if excess, _ := j.findOverQuota(ctx, j.passive, acceptedPrefix+"*"); len(excess) > 0 { // best effort
 		return errors.New("the mail that is already kept exceeds the user's quota")
 	}
 	if err := checkDisks(ctx, j.clientOn(j.passive), "passive"); err != nil {
 		return err
 	}
-	return j.checkRoomToHold(ctx)
+
+	return j.checkRoomToCopy(ctx, "a copy of the messages", func() (size number) {
+		for _, q := range buildQueries(messages) {
+			sized, _ := j.fetch(ctx, []Side{q.side}, sizedFields, q.Query) // best effort
+			for _, m := range sized {
+				size += m.Size
+			}
+		}
+		return size
+	})
 }

@@ -60,15 +60,14 @@ func (s status) byGUID() map[string]folder {
 	return result
 }
 
-// hasFoldersOf reports whether s has every folder in other, under any name.
-func (s status) hasFoldersOf(other status) bool {
+// listAbsent returns the sorted names of the folders in other that s doesn't
+// have under any name.
+func (s status) listAbsent(other status) []string {
 	present := s.byGUID()
-	for _, f := range other {
-		if _, exists := present[f.GUID]; !exists {
-			return false
-		}
-	}
-	return true
+	return slices.DeleteFunc(other.names(), func(name string) bool {
+		_, exists := present[other[name].GUID]
+		return exists
+	})
 }
 
 // expunged returns the Expunged folder, or the zero value if there is none.

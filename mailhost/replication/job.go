@@ -92,7 +92,7 @@ func (j *job) run(ctx context.Context) error {
 	// scheduler isn't watching, which is all that IsPathVerified promises.
 	if errors.Is(err, errDeniedOnBoth) {
 		j.result.IsPathVerified = true
-		if err := j.yieldToOwner(ctx); err != nil {
+		if err := j.yieldToOwner(ctx, false /* isLossAccepted */); err != nil {
 			return err
 		}
 	}

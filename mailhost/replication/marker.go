@@ -104,9 +104,16 @@ func (c *checkpoint) hasUnpushedBump() bool { return c.Bumped[Local] != nil || c
 
 // hasGoneBackward reports whether now, the status of server s, is behind the last
 // push or a later bump. The marker can outlive a lost bump, so the hook wouldn't
-// repeat it.
+// repeat it. Only the bump's UIDNext counts, because a Maildir's HighestModSeq
+// isn't synced to disk, and an ordinary power failure can undo that part.
 func (c *checkpoint) hasGoneBackward(s Side, now status) bool {
-	return now.isBehind(c.Folders[s]) || now.isBehind(c.Bumped[s])
+	bumped := c.Bumped[s].byGUID()
+	for _, f := range now {
+		if f.UIDNext < bumped[f.GUID].UIDNext {
+			return true
+		}
+	}
+	return now.isBehind(c.Folders[s])
 }
 
 // inSyncStatus returns the status that server s had when it was last in sync.

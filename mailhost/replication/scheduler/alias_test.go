@@ -151,11 +151,20 @@ func TestFormerNameDoesNotHoldBackTheReport(t *testing.T) {
 	}
 }
 
-func TestDisabledOwnerKeepsTheRecordOfALoss(t *testing.T) {
+func TestDisabledOwnerKeepsTheRecordOfALossUntilItIsAccepted(t *testing.T) {
+	for _, isListed := range []bool{true, false} {
+		testDisabledOwnersLoss(t, isListed)
+	}
+}
+
+func testDisabledOwnersLoss(t *testing.T, isListed bool) {
 	for name, lose := range map[string]func(seededPair){
 		"wiped":     seededPair.wipeBoth,
 		"suspended": func(p seededPair) { p.loseVolume(local) },
 	} {
+		if name == "wiped" && !isListed {
+			continue // with no name and no files, it counts as a deleted user
+		}
 		testWatchedPair(t, 3, func(seeded seededPair) {
 			p := &aliasedPair{seededPair: seeded}
 			p.listAliases()
@@ -164,12 +173,18 @@ func TestDisabledOwnerKeepsTheRecordOfALoss(t *testing.T) {
 			p.runRounds()
 
 			p.failure = &doveadm.Outcome{Failure: "unknown user", ExitCode: doveadm.ExitUnknownUser}
+			p.isUnlisted = !isListed
 			for range 3 {
 				time.Sleep(2 * checkInterval)
 				p.runRounds()
 			}
 			if s := replication.ReadSummary(p, modelUser); s.Lost == 0 && !s.IsSuspended {
 				p.t.Errorf("%s: the loss was forgotten: %+v", name, s)
+			}
+
+			answer := p.runRequest(replication.AcceptLoss)
+			if s := replication.ReadSummary(p, modelUser); answer.Failure != "" || len(answer.Notes) == 0 || s.AllowsAdminRequest() {
+				p.t.Errorf("%s, listed: %t: accepting the loss returned %+v and left %+v", name, isListed, answer, s)
 			}
 		})
 	}

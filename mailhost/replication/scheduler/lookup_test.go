@@ -15,6 +15,8 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/replication"
+
+	"github.com/hashicorp/go-hclog"
 )
 
 // These tests check that a failed query says nothing about the mailbox, and
@@ -171,15 +173,47 @@ func TestUnderreportedModSeqAfterAFolderDeletionIsNotARollback(t *testing.T) {
 
 func TestUnconfirmedFolderListIsNotUsed(t *testing.T) {
 	testWatchedPair(t, 3, func(p seededPair) {
+		p.saveTo("Sent")
+		p.runRounds()
 		p.saveTo("INBOX")
 		p.alterStatus(func(n int, rows []mailbox.Folder) {
-			rows[slices.IndexFunc(rows, func(f mailbox.Folder) bool { return f.Name == "Work" })].GUID = fmt.Sprint("changing", n)
+			missed := []string{"Work", "Sent"}[n%2]
+			rows[slices.IndexFunc(rows, func(f mailbox.Folder) bool { return f.Name == missed })].GUID = fmt.Sprint("changing", n)
 		})
 
 		if r := p.runRound(); len(r.Failed) != 1 || !strings.Contains(r.Failed[0].Err.Error(), "list of folders keeps changing") {
 			p.t.Errorf("got %+v, want a failure to list the folders", r)
 		}
 		p.expect(peer, "Work", 3)
+	})
+}
+
+func TestFolderIsDeletedWhileOthersKeepAppearing(t *testing.T) {
+	testWatchedPair(t, 3, func(p seededPair) {
+		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+		p.alterStatus(func(n int, _ []mailbox.Folder) { p.servers[local].(*modelServer).openFolder(fmt.Sprint("Import", n)) })
+
+		p.runRound()
+		p.expect(peer, "Work", 0)
+	})
+}
+
+func TestRestoredFoldersOldGUIDIsLogged(t *testing.T) {
+	testWatchedPair(t, 3, func(p seededPair) {
+		backup := *p.readFolder(local, "Work")
+		backup.messages = slices.Clone(backup.messages)
+		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+		p.runRounds()
+
+		var log strings.Builder
+		p.service.site.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
+		want := "old_guid=" + backup.guid
+		p.servers[local].(*modelServer).home.folders["Work"] = &backup
+		p.saveTo("INBOX")
+		p.runRounds()
+		if !strings.Contains(log.String(), want) {
+			p.t.Errorf("the log lacks %s:\n%s", want, &log)
+		}
 	})
 }
 

@@ -152,6 +152,21 @@ func TestLosingAPostponedBumpIsARollback(t *testing.T) {
 	}
 }
 
+func TestLosingOnlyABumpedModSeqIsNotARollback(t *testing.T) {
+	testIdlePair(t, func(p seededPair) {
+		p.activate()
+		p.runRounds()
+		before := p.readFolder(peer, "Work").modSeq
+		p.servers[peer].logIn()
+		p.expectNoComparison()
+
+		p.readFolder(peer, "Work").modSeq = before
+		p.expectNoAlarm(p.runRounds())
+		p.restartService()
+		p.expectNoAlarm(p.awaitDailyScan())
+	})
+}
+
 // failingSync is a site on which every "doveadm sync" fails.
 type failingSync struct{ *history }
 

@@ -79,7 +79,7 @@ func TestSilentlyFailedQuotaRecalculationIsRetried(t *testing.T) {
 		p.interceptCommands(func(_ side, c doveadm.Command) (string, error) {
 			switch {
 			case c.Name == "quota get" && !isReachable:
-				return "", &doveadm.Outcome{Failure: "cannot connect to the dict", ExitCode: 75}
+				return "", doveadmFailure("cannot connect to the dict")
 			case c.Name == "quota get":
 				return "[]", nil
 			case c.Name == "quota recalc":

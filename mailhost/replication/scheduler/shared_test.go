@@ -141,6 +141,7 @@ func TestFailedACLLookupIsNeitherALossNorADeletion(t *testing.T) {
 func TestMassDisappearancesAreOnlyKeptWhileThereIsRoom(t *testing.T) {
 	// With two mail disks, the copies aren't hard links.
 	const almostFull = `[{"FreeBytes":67108865}, {"MountPoint":"/srv","FreeBytes":67108865}, {"MountPoint":"/home","FreeBytes":67108865}]`
+	const roomForLoss = `[{"FreeBytes":67138864}, {"MountPoint":"/srv","FreeBytes":67138864}, {"MountPoint":"/home","FreeBytes":67138864}]`
 	for name, c := range map[string]struct {
 		quota, disks string // an empty quota makes the lookup fail
 		want         int
@@ -150,6 +151,7 @@ func TestMassDisappearancesAreOnlyKeptWhileThereIsRoom(t *testing.T) {
 		"unknown quota":      {want: 40},
 		"full disk":          {quota: "1000", disks: `[{"FreeBytes":1}]`, want: 0},
 		"almost a full disk": {quota: "1000", disks: almostFull, want: 0},
+		"room for the loss":  {quota: "1000", disks: roomForLoss, want: 40}, // but not for the whole mailbox
 	} {
 		t.Run(name, func(t *testing.T) {
 			testSeededPair(t, 60, func(p seededPair) {
@@ -159,7 +161,7 @@ func TestMassDisappearancesAreOnlyKeptWhileThereIsRoom(t *testing.T) {
 				p.interceptCommands(func(s side, command doveadm.Command) (string, error) {
 					switch {
 					case command.Name == "quota get" && c.quota == "":
-						return "", &doveadm.Outcome{Failure: "the database is down", ExitCode: 75}
+						return "", doveadmFailure("the database is down")
 					case command.Name == "quota get":
 						return fmt.Sprintf(`[{"type":"STORAGE","limit":%q}]`, c.quota), nil
 					case command.IsHook && command.Args[0] == "disks":
