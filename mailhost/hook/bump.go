@@ -33,7 +33,8 @@ const (
 
 	// batchSize is the number of folders that are bumped, synced and recorded
 	// together, and so the most work that a timeout can waste. An unfinished
-	// bump resumes with smaller batches, since it might never finish a full one.
+	// bump might never finish a full batch, so it resumes with a smaller one,
+	// and doubles the size from there.
 	batchSize, resumedBatchSize = 50, 5
 
 	// Dovecot rereads the folder list for every command, which makes mailboxes
@@ -217,8 +218,8 @@ func (a *account) bumpLocked(ctx context.Context, block uint64) error {
 
 // bumpFolders bumps the outstanding folders and adds each one's GUID to
 // m.BumpedFolders once its counters are on disk. It saves the marker between
-// batches of the given size. It continues past broken folders and returns the
-// first error.
+// batches, the first of which has the given size. It continues past broken
+// folders and returns the first error.
 //
 // After a switchover, a mailbox may be exempt from the bump because we already
 // know every UID that the other server used (exemption.go). In that case,
@@ -241,11 +242,13 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, size int
 		connections = maxConnections
 	}
 
-	for i, batch := range slices.Collect(slices.Chunk(folders, size)) {
-		// Save our progress, in case withHardTimeout ends the process.
+	for i, batch := range splitIntoBatches(folders, size) {
 		if i > 0 {
-			if err := cmp.Or(ctx.Err(), a.writeMarker(*m)); err != nil {
-				return cmp.Or(firstErr, err)
+			// Save our progress, in case withHardTimeout ends the process. The
+			// other folders need their bump even if the disk is full.
+			logError(a.writeMarker(*m))
+			if ctx.Err() != nil {
+				return cmp.Or(firstErr, ctx.Err())
 			}
 		}
 
@@ -263,6 +266,15 @@ func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, size int
 		}
 	}
 	return firstErr
+}
+
+// splitIntoBatches starts with the given size, and doubles it up to batchSize.
+func splitIntoBatches(folders []mailbox.Folder, size int) (batches [][]mailbox.Folder) {
+	for len(folders) > size {
+		batches, folders = append(batches, folders[:size]), folders[size:]
+		size = min(2*size, batchSize)
+	}
+	return append(batches, folders)
 }
 
 // bumpBatch returns the folders that it managed to bump, and the first error.

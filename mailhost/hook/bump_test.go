@@ -68,6 +68,19 @@ func TestResumedBumpUsesSmallBatches(t *testing.T) {
 	}
 }
 
+func TestBumpContinuesIfItCannotSaveItsProgress(t *testing.T) {
+	marker := userfiles.MarkerFile
+	a := newScriptedAccount(t, `case "$*" in *update*F1) rm `+marker+`; mkdir `+marker+`;; *update*F119) touch last;; esac`)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	defer cancel()
+	if a.bumpLocked(ctx, 4) == nil {
+		t.Error("the marker was saved")
+	}
+	if _, err := os.Stat(a.home + "/last"); err != nil {
+		t.Errorf("the last folder was not bumped: %v", err)
+	}
+}
+
 func TestSyncThatTimesOutFailsInsteadOfSyncingAllDisks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the grace period")
