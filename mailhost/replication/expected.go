@@ -146,6 +146,6 @@ func (j *job) checkRoomToKeep(ctx context.Context, messages copies) error {
 				size += m.Size
 			}
 		}
-		return size
+		return 2 * size // the push then saves the originals among the removed mail
 	})
 }

@@ -187,7 +187,13 @@ func (j *job) beginUserRemoval(ctx context.Context) error {
 
 	r := removal{Storage: j.checkpoint.Storage[j.passive], Side: j.passive, Activation: j.activation, DetectedAt: j.Began.Unix()}
 	r.User, r.Server = j.user, j.hostname(j.passive)
-	r.IsKept = j.checkpoint.isSuspended() || j.checkpoint.Quarantined > 0 || j.checkpoint.Inventory.Lost > 0
+
+	// An alias's checkpoint doesn't record the state of the mailbox.
+	s := j.checkpoint.summarize(j.user)
+	if s.AliasOf != "" {
+		s = ReadSummary(j.Files, s.AliasOf)
+	}
+	r.IsKept = s.IsSuspended || s.Quarantined > 0 || s.Lost > 0
 
 	j.checkpoint.beginUserRemoval(r)
 	if err := j.save(); err != nil {

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -10,6 +11,7 @@ import (
 
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/replication"
+	"mailraft/mailhost/statedir"
 )
 
 // An alias's job must not undo the old server's changes after the owner's job
@@ -187,6 +189,22 @@ func testDisabledOwnersLoss(t *testing.T, isListed bool) {
 				p.t.Errorf("%s, listed: %t: accepting the loss returned %+v and left %+v", name, isListed, answer, s)
 			}
 		})
+	}
+}
+
+func TestLossCannotBeAcceptedThroughAnAlias(t *testing.T) {
+	c := Control{stateDir: statedir.Dir(t.TempDir())}
+	err := errors.Join(
+		statedir.Store(c.stateDir, "old.json", storedCheckpoint{AliasOf: "new"}),
+		statedir.Store(c.stateDir, "new.json", storedCheckpoint{Quarantined: 1}),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, err = c.execute(t.Context(), AdminRequest{User: "old", Action: replication.AcceptLoss})
+	if err == nil || !strings.Contains(err.Error(), "is replicated as new") {
+		t.Errorf("got %v, want a refusal that names the owner", err)
 	}
 }
 

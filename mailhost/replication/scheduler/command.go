@@ -187,7 +187,14 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 		return c.callService(ctx, req)
 	}
 
-	req.User = cmp.Or(replication.ReadSummary(c.stateDir, req.User).AliasOf, req.User)
+	// Accepting a renamed account's loss makes it an alias, and repeating that
+	// command must not write off the new name's mail.
+	owner := replication.ReadSummary(c.stateDir, req.User).AliasOf
+	if owner != "" && req.Action == replication.AcceptLoss {
+		return result, fmt.Errorf("mailbox %s is replicated as %s; to accept its loss, use that name", req.User, owner)
+	}
+
+	req.User = cmp.Or(owner, req.User)
 	switch s := replication.ReadSummary(c.stateDir, req.User); {
 	case req.Action == replication.Reseed && (s.PushActivation == 0 || s.IsSuspended):
 		return result, fmt.Errorf(`mailbox %s is not being replicated; check its name and "mailraft status"`, req.User)

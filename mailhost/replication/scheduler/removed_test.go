@@ -59,6 +59,7 @@ func (s *removalSite) mustStore(name string, value any) {
 // storedCheckpoint is a subset of the checkpoint file's fields, used to fake
 // the state left by an earlier run of the service.
 type storedCheckpoint struct {
+	AliasOf     string
 	Activation  uint64
 	Through     time.Time
 	Passive     side
@@ -199,10 +200,12 @@ func TestArchiveWithMissingMailIsKeptUntilAnAdminDeletesIt(t *testing.T) {
 		"suspended":   func(c *storedCheckpoint) { c.Phase = "suspended" },
 		"quarantined": func(c *storedCheckpoint) { c.Quarantined = 1 },
 		"wiped":       func(c *storedCheckpoint) { c.Inventory.Lost = 1 },
+		"alias":       func(c *storedCheckpoint) { c.AliasOf = "lee" },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newRemovalSite(t)
 			s.storeCheckpoint("kim", change)
+			s.storeCheckpoint("lee", func(c *storedCheckpoint) { c.Phase = "suspended" })
 			s.isReadOnly = true // the decision must survive a restart
 			s.play(time.Minute)
 			s.isReadOnly = false

@@ -141,7 +141,8 @@ func TestFailedACLLookupIsNeitherALossNorADeletion(t *testing.T) {
 func TestMassDisappearancesAreOnlyKeptWhileThereIsRoom(t *testing.T) {
 	// With two mail disks, the copies aren't hard links.
 	const almostFull = `[{"FreeBytes":67108865}, {"MountPoint":"/srv","FreeBytes":67108865}, {"MountPoint":"/home","FreeBytes":67108865}]`
-	const roomForLoss = `[{"FreeBytes":67138864}, {"MountPoint":"/srv","FreeBytes":67138864}, {"MountPoint":"/home","FreeBytes":67138864}]`
+	const roomForLoss = `[{"FreeBytes":67158864}, {"MountPoint":"/srv","FreeBytes":67158864}, {"MountPoint":"/home","FreeBytes":67158864}]`
+	const roomForOne = `[{"FreeBytes":67138864}, {"MountPoint":"/srv","FreeBytes":67138864}, {"MountPoint":"/home","FreeBytes":67138864}]`
 	for name, c := range map[string]struct {
 		quota, disks string // an empty quota makes the lookup fail
 		want         int
@@ -151,6 +152,7 @@ func TestMassDisappearancesAreOnlyKeptWhileThereIsRoom(t *testing.T) {
 		"unknown quota":      {want: 40},
 		"full disk":          {quota: "1000", disks: `[{"FreeBytes":1}]`, want: 0},
 		"almost a full disk": {quota: "1000", disks: almostFull, want: 0},
+		"room for one copy":  {quota: "1000", disks: roomForOne, want: 0},
 		"room for the loss":  {quota: "1000", disks: roomForLoss, want: 40}, // but not for the whole mailbox
 	} {
 		t.Run(name, func(t *testing.T) {
