@@ -35,8 +35,9 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	}
 
 	d := &directoryPlan{plan: p, mode: req.Mode, force: req.Force, verifyCheck: newVerifyCheck(p.call)}
-	d.addNextHops(req.NextHops, req.Remove)
+	d.addNextHops(req.NextHops)
 	d.addDomains(req.Domains, req.Remove)
+	d.removeNextHops(api.Document{NextHops: req.NextHops}, surplus{objects: req.Remove})
 	for _, m := range req.Mailboxes {
 		if m, ok := d.completeMailbox(m); ok {
 			d.putMailbox(m)
@@ -58,7 +59,7 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 			d.removeMailbox(n.Name)
 		case ops.Group:
 			d.removeGroup(n.Name)
-		case ops.Domain, ops.NextHop: // handled by addDomains and addNextHops
+		case ops.Domain, ops.NextHop: // handled by addDomains and removeNextHops
 		default:
 			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown object type %q", n.Kind)
 		}
@@ -76,8 +77,8 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 // warning if the request has "force". The commands also carry that flag,
 // because the state machine has its own checks for objects that are in use.
 //
-// Next hops are committed first, including removals, because they only hold the
-// connection settings for an address. See directorysteps.go for the rest.
+// Next hops are written first and removed last, so that no route is ever without
+// its connection settings. See directorysteps.go for the rest.
 type directoryPlan struct {
 	*plan
 	mode  ops.Op // ops.Add to only create objects, ops.Set to only update them, or "" for both
@@ -89,6 +90,7 @@ type directoryPlan struct {
 	domainChanges  command.Directory   // domains to write and to remove
 	domainEdits    []addressChange     // the same changes, individually
 	addressChanges []addressChange     // changes to mailboxes and groups
+	removedHops    []string            // addresses of the next hops to remove
 	removedKeys    []string            // normalized addresses that will no longer exist; set by checkAddresses
 	problems       []api.ObjectProblem // recorded by fail
 	status         int                 // HTTP status of the first problem
@@ -191,18 +193,17 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 // one object toward objectsPerEntry, the limit on the size of a log entry.
 const caBytesPerObject = 4096
 
-// addNextHops plans to add or update hops, and to remove any next hops listed
-// in remove. It adds its steps immediately so that they precede the domains
-// that use them.
-func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName) {
+// addNextHops plans to add or update hops. It adds its steps immediately so that
+// they precede the domains that use them.
+func (d *directoryPlan) addNextHops(hops []api.NextHop) {
 	c := command.NextHops{Force: d.force}
 	size := 0
 	flush := func() {
-		if len(c.Put)+len(c.Remove) > 0 {
+		if len(c.Put) > 0 {
 			c.IfVersion = fsm.NextHopsVersion(d.view.Tables, c.Put)
 			d.addStep(command.KindNextHop, c)
 		}
-		c.Put, c.Remove, size = nil, nil, 0
+		c.Put, size = nil, 0
 	}
 
 	for _, x := range hops {
@@ -222,23 +223,6 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 				flush()
 			}
 		}
-	}
-
-	for _, n := range remove {
-		if n.Kind != ops.NextHop {
-			continue
-		}
-		old, ok := d.view.NextHop(n.Name)
-		if !ok {
-			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
-		}
-		d.addItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
-		c.Remove = append(c.Remove, n.Name)
-	}
-
-	// Queued mail may still need the settings that are being removed.
-	for _, text := range fsm.NextHopWarnings(d.view.Tables, c.Remove) {
-		d.requireForce(ops.NextHop, "" /* name */, "%s", text)
 	}
 
 	flush()
@@ -324,6 +308,9 @@ func (d *directoryPlan) finishPlan() error {
 	}
 
 	d.addSteps()
+	if len(d.removedHops) > 0 {
+		d.addStep(command.KindNextHop, command.NextHops{Remove: d.removedHops, Force: d.force})
+	}
 	return nil
 }
 

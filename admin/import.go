@@ -128,8 +128,9 @@ func (d *directoryPlan) importDocument(req api.ImportRequest, surplus surplus) e
 		return err
 	}
 
-	d.addNextHops(doc.NextHops, surplus.objects)
+	d.addNextHops(doc.NextHops)
 	d.addDomains(doc.Domains, surplus.objects)
+	d.removeNextHops(doc, surplus)
 	if req.Source == "" {
 		for _, m := range d.mailboxesWithAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {

@@ -11,13 +11,11 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
-	"mailraft/internal/phrase"
 )
 
 // This file applies the members' settings file (see package
@@ -184,16 +182,16 @@ func (d *directoryPlan) findUndeclared(old, next api.Document) surplus {
 	declared := objectKeys(next)
 	byName := func(a, b api.ObjectName) int { return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name)) }
 	for _, n := range slices.SortedFunc(maps.Keys(objectKeys(old)), byName) {
-		if !declared[n] && d.shouldRemoveUndeclared(n, next) {
+		if !declared[n] && d.shouldRemoveUndeclared(n) {
 			s.objects = append(s.objects, n)
 		}
 	}
 	return s
 }
 
-// shouldRemoveUndeclared reports whether to remove an object that next no longer
-// declares. Like --prune, it keeps addresses that belong to an address list.
-func (d *directoryPlan) shouldRemoveUndeclared(n api.ObjectName, next api.Document) bool {
+// shouldRemoveUndeclared reports whether to remove an object that is no longer
+// declared. Like --prune, it keeps addresses that belong to an address list.
+func (d *directoryPlan) shouldRemoveUndeclared(n api.ObjectName) bool {
 	switch n.Kind {
 	case ops.Domain:
 		_, exists := d.view.StoredDomain(n.Name)
@@ -204,23 +202,6 @@ func (d *directoryPlan) shouldRemoveUndeclared(n api.ObjectName, next api.Docume
 	case ops.Group:
 		g, exists := d.view.Group(n.Name, directory.CurrentVersion)
 		return exists && len(g.Sources) == 0
-	}
-
-	// A smart host is often replaced because its mail is stuck. That mail is only
-	// rerouted after the change, and until then it mustn't be sent without TLS or
-	// a password. Removing the settings would make a guard reject the whole file.
-	isHop := func(address string) bool { return directory.NextHopKey(address) == n.Name }
-	leavesHop := func(x api.Domain) bool {
-		current, _ := d.view.StoredDomain(x.Key())
-		return slices.ContainsFunc(current.NextHops(), isHop) && !slices.ContainsFunc(x.NextHops(), isHop)
-	}
-	fallsBack := func(h api.NextHop) bool { return isHop(h.Fallback) }
-	leavesFallback := slices.ContainsFunc(slices.Collect(d.view.NextHops()), fallsBack) && !slices.ContainsFunc(next.NextHops, fallsBack)
-	isReplaced := slices.ContainsFunc(next.Domains, leavesHop) || leavesFallback
-	if isReplaced && len(fsm.NextHopWarnings(d.view.Tables, []string{n.Name})) > 0 {
-		d.warnf("the settings of next hop %s are kept for its queued mail; once that has been rerouted, run: %s",
-			n.Name, phrase.ShellCommand("mailraft directory next-hop remove", n.Name))
-		return false
 	}
 	_, exists := d.view.NextHop(n.Name)
 	return exists

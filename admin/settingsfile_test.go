@@ -12,6 +12,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -191,7 +192,7 @@ func TestSettingsFileReplacesFallbackWithQueuedMail(t *testing.T) {
 			d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: address}, {Address: address, Credential: "other"}}
 		}
 	}
-	s.mustApply(withFallback("smtp://old:25"))
+	s.mustApply(withFallback("smtp://spare:25"))
 	s.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
 		Content:  mail.Content{ID: mail.ContentID{15: 1}, Size: 100, NotAfter: s.Now + 60_000},
 		Envelope: mail.Envelope{Recipients: []string{"ann@elsewhere.test"}, Relay: true},
@@ -200,11 +201,54 @@ func TestSettingsFileReplacesFallbackWithQueuedMail(t *testing.T) {
 	}})
 
 	if s.apply(func(d *api.Document) {
-		d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: "smtp://old:25"}}
+		d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: "smtp://spare:25"}}
 	}) == nil {
 		t.Error("the settings of a fallback that's still in use were removed")
 	}
 	s.mustApply(withFallback("smtp://new:25"))
+}
+
+func TestSettingsFileKeepsTheLoginOfAUsedNextHop(t *testing.T) {
+	const hop, spelling = "smtp://used:25", "smtp://Used"
+	for name, tt := range map[string]struct {
+		address string
+		use     func(*api.Document)
+	}{
+		"route": {hop, func(d *api.Document) { d.Domains[1].NextHop = spelling }},
+		"sender route": {hop, func(d *api.Document) {
+			d.Domains[3].SenderRoutes = []directory.SenderRoute{{Sender: "@news.test", NextHop: spelling}}
+		}},
+		"fallback":      {hop, func(d *api.Document) { d.NextHops[0].Fallback = spelling }},
+		"notifications": {hop, func(d *api.Document) { d.Parameters["notification-next-hop"] = spelling }},
+		"copy": {"lmtp://d:24", func(d *api.Document) {
+			d.Databases[0].Copies = append(d.Databases[0].Copies, api.Copy{Name: "d", Addr: "lmtp://d:24"})
+		}},
+		"shared MX settings": {"mx:", func(d *api.Document) { d.Domains[1].NextHop = "mx:far.test" }},
+		"one MX domain":      {"mx:relayed.test", func(d *api.Document) { d.Domains[1].NextHop = "mx:" }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newDeclaredSite(t)
+			declare := func(policy directory.TLSPolicy) func(*api.Document) {
+				return func(d *api.Document) {
+					tt.use(d)
+					d.NextHops = append(d.NextHops, api.NextHop{Address: tt.address, TLS: policy})
+				}
+			}
+
+			s.mustApply(declare(directory.TLSVerified))
+			if err := s.apply(tt.use); err == nil || !strings.Contains(err.Error(), tt.address+" is still in use") {
+				t.Errorf("removing only the settings: got error %v", err)
+			}
+
+			// The settings can go together with their last use, or if they protect nothing.
+			s.mustApply(func(*api.Document) {})
+			s.mustApply(declare(0))
+			s.mustApply(tt.use)
+			if hops := s.export().NextHops; len(hops) != 1 {
+				t.Errorf("got next hops %v, want only the default route's", hops)
+			}
+		})
+	}
 }
 
 func TestSettingsFileFromFormerLeaderIsOutdated(t *testing.T) {

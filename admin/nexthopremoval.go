@@ -1,0 +1,106 @@
+package admin
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"mailraft/admin/api"
+	"mailraft/fsm"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
+)
+
+// Removing a next hop only removes its settings. Mail can still be routed to
+// the address, and is then sent without its TLS policy and login. This file
+// guards against that for commands, imports and the settings file alike.
+
+// removeNextHops plans to remove the next hops in gone, as part of a change that
+// also writes doc. It must be called after the databases and domains are planned.
+func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
+	removals := slices.DeleteFunc(slices.Clone(gone.objects), func(n api.ObjectName) bool { return n.Kind != ops.NextHop })
+	if len(removals) == 0 {
+		return
+	}
+	routes := d.plannedRoutes(doc, gone)
+	hops := indexBy(append(slices.Collect(d.view.NextHops()), doc.NextHops...), api.NextHop.Key)
+	for _, n := range removals {
+		delete(hops, directory.NextHopKey(n.Name))
+	}
+
+	for _, n := range removals {
+		old, ok := d.view.NextHop(n.Name)
+		isUsed := slices.ContainsFunc(routes, func(route string) bool { return usesSettings(route, old.Key(), hops) })
+		queued := fsm.NextHopWarnings(d.view.Tables, []string{n.Name})
+		switch {
+		case !ok:
+			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
+		case isUsed && protectsMail(old):
+			d.requireForce(n.Kind, "" /* name */, "next hop %s is still in use, so mail would be sent without these settings: %s; "+
+				"first change the route, fallback, database copy or notification-next-hop that uses it", n.Name, old.Settings())
+		case len(queued) > 0 && !isUsed && d.isDeclared:
+			// A smart host is often replaced because its mail is stuck. That mail is
+			// only rerouted after the change, and the file has no way to force it.
+			d.warnf("the settings of next hop %s are kept for its queued mail; once that has been rerouted, run: %s",
+				n.Name, phrase.ShellCommand("mailraft directory next-hop remove", n.Name))
+			continue
+		case len(queued) > 0:
+			d.requireForce(n.Kind, "" /* name */, "%s", queued[0])
+		}
+		d.addItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
+		d.removedHops = append(d.removedHops, n.Name)
+	}
+}
+
+// plannedRoutes returns the addresses that new mail can be routed to after the
+// change, not counting fallbacks.
+func (d *directoryPlan) plannedRoutes(doc api.Document, gone surplus) (routes []string) {
+	const parameter = "notification-next-hop"
+	if hop, isSet := doc.Parameters[parameter]; isSet || slices.Contains(gone.parameters, parameter) {
+		routes = append(routes, hop)
+	} else {
+		routes = append(routes, d.view.Params().NotificationNextHop)
+	}
+
+	domainAfter := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
+	for _, x := range append(slices.Collect(d.view.Domains()), d.domainChanges.Domains...) {
+		planned, _ := domainAfter(x.Key())
+		routes = append(routes, planned.NextHops()...)
+	}
+
+	databases := maps.Clone(d.verifyCheck.databases)
+	for x := range d.view.Databases() {
+		databases[strings.ToLower(x.Name)], _, _ = d.verifyCheck.plannedDatabase(x.Name)
+	}
+	for _, x := range gone.databases {
+		delete(databases, strings.ToLower(x.Name))
+	}
+	for _, x := range databases {
+		for _, c := range x.Copies {
+			routes = append(routes, c.Addr)
+		}
+	}
+	return routes
+}
+
+// usesSettings reports whether mail that's routed to an address may need the
+// next hop with the given key. hops holds the other next hops, by key.
+func usesSettings(address, key string, hops map[string]api.NextHop) bool {
+	const anyMX = directory.MX + ":"
+	route := directory.NextHopKey(address)
+	hop, hasSettings := hops[route]
+	switch {
+	case route == anyMX:
+		return strings.HasPrefix(key, anyMX)
+	case key == anyMX:
+		return strings.HasPrefix(route, anyMX) && !hasSettings
+	}
+	return route == key || directory.NextHopKey(hop.Fallback) == key
+}
+
+// protectsMail reports whether h has a login, or stricter TLS than the default.
+func protectsMail(h api.NextHop) bool {
+	return h.Credential != "" || h.CA != "" || h.Policy() > api.NextHop{Address: h.Address}.Policy()
+}
