@@ -99,9 +99,12 @@ func (m *Member) credentialNotices() []string {
 			continue
 		}
 		if err := m.outgoing.CheckCredential(hop.Address); err != nil {
-			const text = "%s; fix that on this member, reload it with \"systemctl reload mailraft\", then run: %s"
+			// The settings of a replaced smart host can outlive its credential.
+			const text = "%s; if you no longer use this next hop, run: %s; " +
+				"otherwise fix that on this member, reload it with \"systemctl reload mailraft\", then run: %s"
+			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address)
 			test := phrase.ShellCommand("mailraft directory next-hop test", hop.Address)
-			notices = append(notices, fmt.Sprintf(text, describeLoginError(err), test))
+			notices = append(notices, fmt.Sprintf(text, describeLoginError(err), remove, test))
 		}
 	}
 	return notices

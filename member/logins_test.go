@@ -154,8 +154,10 @@ func TestUnusableCredentialIsReportedWithoutMail(t *testing.T) {
 		if got := strings.Join(h.members[0].credentialNotices(), "; "); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("got notices %q, want %q", got, want)
 		}
-		if hasNotice(h.members[0], "next-hop test smtp://relay.test:587") != (want != "") || h.faults() != "" {
-			t.Errorf("%q: got the wrong advice in %+v and %q", want, h.members[0].localReport().Notices, h.faults())
+		for _, advice := range []string{"next-hop test smtp://relay.test:587", "next-hop remove smtp://relay.test:587"} {
+			if hasNotice(h.members[0], advice) != (want != "") || h.faults() != "" {
+				t.Errorf("%q: got the wrong advice in %+v and %q", want, h.members[0].localReport().Notices, h.faults())
+			}
 		}
 	}
 	if n := s.logins.Load(); n > 0 {
