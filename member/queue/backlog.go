@@ -18,6 +18,9 @@ import (
 // Later queries skip a busy mailbox's entire list. A message for several busy
 // mailboxes is on all of their lists, since any of them may be the one that
 // hangs.
+//
+// Anyone can make us send DSNs, which would use up a smart host's limits ahead
+// of our own clients' mail. They get a wait list too, which is served last.
 
 // backlog holds a Schedule's scan position and wait lists for one destination's
 // queue. Schedule.addScheduled moves the position back when a new attempt is
@@ -32,8 +35,9 @@ type backlog struct {
 
 const (
 	never           = mail.Time(math.MaxInt64)
-	noMailbox       = ""  // wait list for messages not held up by a busy mailbox, mostly those in flight; never busy
-	maxBusyMessages = 250 // messages that one query may read only to find their mailboxes busy
+	noMailbox       = ""   // wait list for messages not held up by a busy mailbox, mostly those in flight; never busy
+	outsiderDSNs    = "<>" // wait list for messages that must go last; see isOutsiderDSN
+	maxBusyMessages = 250  // messages that one query may read only to find that they have to wait
 )
 
 // mayBeDue reports whether the queue could have mail to deliver at now, either
@@ -63,17 +67,27 @@ func (b *backlog) unlist(entry tables.QueueEntry, mailbox string) {
 
 // collectJobs adds delivery jobs for a destination until the query has limit
 // jobs in total. It serves the wait lists first, then resumes scanning the
-// queue, which is sorted by entry.Next, the time of the next attempt.
-//
-// Every due entry that it scans goes on a wait list. Unless all of the entry's
-// mailboxes are busy, that's the noMailbox list, whether or not we add a job.
-// That list also gets the entries that q.Skip leaves out, such as those in
-// flight.
+// queue, which is sorted by entry.Next, the time of the next attempt. Any room
+// that's left goes to the outsiderDSNs list.
 func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	for _, mailbox := range slices.Sorted(maps.Keys(b.waitLists)) {
-		q.serveWaitList(b, mailbox, to, limit)
+		if mailbox != outsiderDSNs {
+			q.serveWaitList(b, mailbox, to, limit)
+		}
 	}
+	q.scanQueue(b, to, limit)
+	if len(b.waitLists[outsiderDSNs]) > 0 {
+		q.serveWaitList(b, outsiderDSNs, to, limit)
+	}
+}
 
+// scanQueue adds jobs for the due entries from b.scanFrom on, until the query
+// must stop.
+//
+// Every due entry that it scans goes on a wait list. Unless tryAddJob names
+// others, that's the noMailbox list, whether or not we add a job. That list also
+// gets the entries that q.Skip leaves out, such as those in flight.
+func (q *dueQuery) scanQueue(b *backlog, to deliver.Destination, limit int) {
 	if b.scanFrom > q.now || q.mustStop(limit) {
 		return
 	}
@@ -88,7 +102,7 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 		case q.Skip(entry.ID, to):
 			b.addToWaitLists(entry, noMailbox)
 		default:
-			waitsFor := q.tryAddJob(entry.ID, to)
+			waitsFor := q.tryAddJob(entry.ID, to, noMailbox)
 			if waitsFor == nil {
 				waitsFor = []string{noMailbox}
 			}
@@ -122,7 +136,7 @@ func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destinat
 			break
 		}
 
-		if waitsFor := q.tryAddJob(entry.ID, to); waitsFor == nil || slices.Contains(waitsFor, mailbox) {
+		if waitsFor := q.tryAddJob(entry.ID, to, mailbox); waitsFor == nil || slices.Contains(waitsFor, mailbox) {
 			kept = append(kept, entry)
 		} else {
 			b.unlist(entry, mailbox)
@@ -145,8 +159,8 @@ func (q *dueQuery) hasJob(id mail.ID, to deliver.Destination) bool {
 }
 
 // mustStop reports whether the query has limit jobs, or has read too many
-// messages that didn't yield a job because they need rerouting or their
-// mailboxes are busy.
+// messages that didn't yield a job because they need rerouting or have to
+// wait.
 func (q *dueQuery) mustStop(limit int) bool {
 	return len(q.jobs) >= limit || len(q.misrouted) >= maxMisrouted || q.busyMessages >= maxBusyMessages
 }

@@ -300,6 +300,79 @@ func TestIdleMailboxDoesNotWaitForAHungOne(t *testing.T) {
 	}
 }
 
+// bounce queues a DSN to sender@far.test, about mail from the given kind of client.
+func (b *scheduleBench) bounce(kind mail.ClientKind) {
+	submission := func(envelope mail.Envelope) mail.Submission {
+		b.accepted++
+		b.Now++
+		id := mail.ContentID{14: byte(b.accepted >> 8), 15: byte(b.accepted)}
+		return mail.Submission{
+			Content:  mail.Content{ID: id, Size: 100, Sum: 7, NotAfter: b.Now.Add(10 * time.Minute)},
+			Envelope: envelope,
+			Primary:  admintest.M1,
+			Holders:  []mail.MemberID{admintest.M1, admintest.M2},
+		}
+	}
+	original := submission(mail.Envelope{ReversePath: "sender@far.test", Recipients: []string{"bob@example.test"}})
+	original.Trace.Client = mail.Client{Kind: kind, Name: "client"}
+	id := b.Must(command.KindAccept, command.Accept{Submission: original}).ID
+
+	b.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{{
+		ID:       id,
+		Outcomes: []mail.Outcome{{Result: mail.Expired, Activation: 1, Reply: *mail.Replyf(554, "5.4.7", "expired")}},
+		Bounce:   new(submission(mail.Envelope{Recipients: []string{"sender@far.test"}})),
+	}}})
+}
+
+func TestOutsidersDSNsGoLastAtALimitedSmartHost(t *testing.T) {
+	const hop, flood = "smtp://out.test:25", maxBusyMessages + 10
+	b := newScheduleBench(t)
+	b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: hop, Rate: "1/1s"}}})
+	b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "*", Kind: directory.Relay, NextHop: hop}}})
+
+	// sendOne relays one message, as the rate allows, and returns its recipient.
+	sendOne := func() string {
+		for {
+			limits := b.limits(0, false)
+			limits.Capacity = func(deliver.Destination) int { return 1 }
+			jobs, next, _ := b.schedule.Due(b.Now, limits)
+			if len(jobs) > 0 {
+				b.finish(mail.Relayed, jobs...)
+				return jobs[0].Recipients[0].Address
+			}
+			if next != b.Now.Add(time.Millisecond) {
+				return ""
+			}
+		}
+	}
+
+	for range flood {
+		b.bounce(mail.UntrustedClient)
+	}
+	b.accept("first@far.test")
+	b.bounce(mail.UserClient)
+	b.accept("third@far.test")
+	for _, want := range []string{"first@far.test", "sender@far.test", "third@far.test", "sender@far.test"} {
+		if got := sendOne(); got != want {
+			t.Fatalf("relayed mail to %q, want %s", got, want)
+		}
+	}
+
+	b.accept("later@far.test")
+	b.reads = 0
+	if got := sendOne(); got != "later@far.test" || b.reads > 50 {
+		t.Errorf("relayed mail to %q after %d reads, want the new message without rereading the DSNs", got, b.reads)
+	}
+
+	left := 0
+	for sendOne() != "" {
+		left++
+	}
+	if left != flood-1 {
+		t.Errorf("relayed %d more DSNs, want %d", left, flood-1)
+	}
+}
+
 func TestMessageOnTwoWaitListsGetsOneJob(t *testing.T) {
 	b := newScheduleBench(t)
 	for range deliver.MaxMailboxConcurrency + 1 {

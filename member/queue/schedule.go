@@ -312,7 +312,7 @@ type dueQuery struct {
 	msg          *tables.Message // last message decoded, cached because it may have many destinations
 	jobs         []deliver.Job
 	misrouted    []mail.ID // messages that must be rerouted before delivery
-	busyMessages int       // messages that this query put on a wait list because their mailboxes were busy
+	busyMessages int       // messages that this query put on a wait list instead of adding a job
 }
 
 // tryAddJob adds a job for a due message, omitting recipients whose mailboxes
@@ -320,8 +320,9 @@ type dueQuery struct {
 // longer exists or has to be rerouted first.
 //
 // If all the mailboxes are busy, it returns the wait lists that the message
-// belongs on. Otherwise it returns nil.
-func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination) (waitsFor []string) {
+// belongs on. It does the same for a DSN that must go last, unless list, the one
+// being served, is already outsiderDSNs. Otherwise it returns nil.
+func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination, list string) (waitsFor []string) {
 	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)
 		if !ok {
@@ -335,6 +336,11 @@ func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination) (waitsFor []str
 	if slices.ContainsFunc(j.Recipients, isMisrouted) {
 		q.misrouted = append(q.misrouted, id)
 		return nil
+	}
+
+	if list != outsiderDSNs && q.isOutsiderDSN(q.msg, to) {
+		q.busyMessages++
+		return []string{outsiderDSNs}
 	}
 
 	// A job for this queue has no recipients, only DSNs to generate.
@@ -358,6 +364,20 @@ func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination) (waitsFor []str
 
 	q.jobs = append(q.jobs, j)
 	return nil
+}
+
+// isOutsiderDSN reports whether m is a DSN that would count against a smart
+// host's limits, and is about mail from an untrusted client. We assume the latter
+// if the original message is gone, as it can be after a long backlog.
+func (q *dueQuery) isOutsiderDSN(m *tables.Message, to deliver.Destination) bool {
+	if m.Origin.IsZero() || m.Request != 0 || to.Key.Kind() != mail.QueueRelay {
+		return false
+	}
+	if hop, _ := q.v.NextHop(to.Addr); !hop.IsLimited() {
+		return false
+	}
+	original, ok := q.v.Message(m.Origin)
+	return !ok || original.Trace.Client.Kind == mail.UntrustedClient
 }
 
 // orderTransactions applies the mailbox server's per-transaction recipient
