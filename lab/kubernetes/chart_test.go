@@ -3,13 +3,16 @@
 package kubernetes
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"mailraft/admin/api"
 	"mailraft/lab/page"
 )
 
@@ -23,6 +26,7 @@ func TestChart(t *testing.T) {
 	t.Run("Refusals", testRefusals)
 	t.Run("Guards", testGuards)
 	t.Run("Logins", testLogins)
+	t.Run("SmartHostSettings", testSmartHostSettings)
 	t.Run("RelayGuide", testRelayGuide)
 	t.Run("Restarts", testRestarts)
 	t.Run("Monitoring", testMonitoring)
@@ -86,6 +90,18 @@ func testRefusals(t *testing.T) {
 
 		"smarthost: {address: 'smtp://a:25', settings: {tls: 'off'}}":          "tls",
 		"smarthost: {address: 'smtp://a:25', settings: {retryRejected: true}}": "retryRejected",
+
+		"smarthost: {address: 'smtp://a:25', tls: may}":                               accepted,
+		"smarthost: {address: 'smtp://a:25', tls: may, user: u}":                      "required or verified",
+		"smarthost: {address: 'smtp://a:25', tls: 'off', clientCertSecret: c}":        "required or verified",
+		"smarthost: {address: 'smtps://a:465', tls: may}":                             "required or verified",
+		"smarthost: {address: 'smtp://a:25', tls: required, settings: {tls_name: b}}": "must be verified",
+		"smarthost: {address: 'smtp://a:25', ca: ca.crt}":                             "BEGIN CERTIFICATE",
+		"smarthost: {address: 'smtp://a:25', settings: {connection_max: 6}}":          "connection_max",
+		"smarthost: {address: 'smtp://a:25', settings: {connections_max: 2}}":         "at least replicas",
+		"smarthost: {address: 'smtp://a:25', settings: {rate: '10/sec'}}":             "rate",
+		"smarthost: {address: 'smtp://a:25', settings: {retry_rejected: 'true'}}":     "retry_rejected",
+		"smarthost: {address: 'smtp://a:25', settings: {fallback: 'smtp://a:25'}}":    "must differ",
 
 		"service: {type: LoadBalancer}":         accepted,
 		relay:                                   accepted,
@@ -160,6 +176,23 @@ func testLogins(t *testing.T) {
 			}
 		}
 	}
+}
+
+// The schema must allow every setting of a next hop that has no value of its own.
+func testSmartHostSettings(t *testing.T) {
+	samples := map[string]string{
+		"tls_name": "b.test", "ip_version": "4", "helo_name": "b.test", "rate": "25/1m", "fallback": "'smtp://b:25#spare'",
+	}
+	defaults := map[reflect.Kind]string{reflect.Bool: "true", reflect.Int: "3"}
+
+	var settings []string
+	for field := range reflect.TypeFor[api.NextHop]().Fields() {
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if !slices.Contains([]string{"address", "tls", "ca", "credential"}, name) {
+			settings = append(settings, name+": "+cmp.Or(samples[name], defaults[field.Type.Kind()]))
+		}
+	}
+	render(t, "smarthost: {address: 'smtp://a:25', settings: {"+strings.Join(settings, ", ")+"}}")
 }
 
 func testRelayGuide(t *testing.T) {

@@ -133,6 +133,20 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
   {{- if and (or .oauth.tokenURL .oauth.clientID .oauth.scope) (not (and .oauth.tokenURL .oauth.clientID .user)) }}
     {{- fail "smarthost.oauth needs tokenURL, clientID and smarthost.user" }}
   {{- end }}
+
+  {{- /* If the members rejected these, the pods would still restart with the new credential, which the old route can't use. */}}
+  {{- if and (has .tls (list "off" "may")) (or .user .clientCertSecret (hasPrefix "smtps:" .address)) }}
+    {{- fail "smarthost.tls must be required or verified to use a login or an smtps:// address" }}
+  {{- end }}
+  {{- if and (ne .tls "verified") (or .ca .settings.tls_name) }}
+    {{- fail "smarthost.tls must be verified to use smarthost.ca or tls_name" }}
+  {{- end }}
+  {{- if and .settings.connections_max (lt (int .settings.connections_max) (int $.Values.replicas)) }}
+    {{- fail "smarthost.settings.connections_max must be at least replicas, because each member needs a connection" }}
+  {{- end }}
+  {{- if and .address (eq .address (.settings.fallback | default "")) }}
+    {{- fail "smarthost.settings.fallback must differ from smarthost.address" }}
+  {{- end }}
 {{- end }}
 {{- if $config.cluster.witness }}
   {{- fail "the chart doesn't support a witness, because the Service would send mail to it" }}
