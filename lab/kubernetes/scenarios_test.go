@@ -135,6 +135,14 @@ func install(r *release) {
 	r.sh(r.guide.Block("kubectl create namespace"))
 	r.sh(r.guide.Block("kubectl create secret"))
 	r.write("values.yaml", r.guide.Block("smarthost:")+fmt.Sprintf("  ca: %q\n", r.read("tls.crt")))
+
+	// Start with an installation whose pods can't run, and correct it.
+	const mistake = " --timeout 15s --set image.tag=missing,image.pullPolicy=Never"
+	if _, err := r.try(strings.TrimSpace(r.guide.Block("helm upgrade --install")) + mistake); err == nil {
+		r.Fatal("the installation succeeded without an image")
+	}
+	r.sh(r.guide.Block("values.yaml\nkubectl delete pod"))
+
 	r.apply("")
 	r.apply(r.guide.Block("forbidFormation:"))
 }
