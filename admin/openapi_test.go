@@ -24,6 +24,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/structure"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write docs/reference/openapi.json")
@@ -361,7 +362,7 @@ func (g *generator) addFields(t reflect.Type, properties object) {
 func (g *generator) comment(t reflect.Type, field string) string {
 	name, _, _ := strings.Cut(t.Name(), "[")
 	if g.comments[t.PkgPath()] == nil {
-		g.comments[t.PkgPath()] = readComments(g.t, filepath.Join("..", strings.TrimPrefix(t.PkgPath(), "mailraft/")))
+		g.comments[t.PkgPath()] = readComments(g.t, filepath.Join("..", strings.TrimPrefix(t.PkgPath(), structure.Module+"/")))
 	}
 	return g.comments[t.PkgPath()][strings.TrimSuffix(name+"."+field, ".")]
 }

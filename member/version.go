@@ -14,7 +14,7 @@ import (
 const nextRelease = "0.9.0"
 
 // packaged is the version of a packaged build, set with -ldflags "-X
-// mailraft/member.packaged=0.9.0". It's empty in other builds.
+// MODULE/member.packaged=0.9.0". It's empty in other builds.
 var packaged string
 
 // Version is the version of this binary. Development versions look like

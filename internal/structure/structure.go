@@ -15,6 +15,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,7 +24,7 @@ import (
 )
 
 // Module is the main module's import path.
-const Module = "mailraft"
+var Module = strings.TrimSuffix(reflect.TypeFor[File]().PkgPath(), "/internal/structure")
 
 // File is a parsed Go source file.
 type File struct {

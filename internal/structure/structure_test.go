@@ -231,7 +231,11 @@ func TestImports(t *testing.T) {
 					continue
 				}
 				own, ours := strings.CutPrefix(imp, Module+"/")
-				if IsWithin(imp, rule.not...) || ours && rule.only != nil && !IsWithin(own, rule.only...) {
+				// Forbidding a host, such as github.com, doesn't forbid this module.
+				isForbidden := slices.ContainsFunc(rule.not, func(not string) bool {
+					return IsWithin(imp, not) && ours == IsWithin(not, Module)
+				})
+				if isForbidden || ours && rule.only != nil && !IsWithin(own, rule.only...) {
 					t.Errorf("%s imports %s; %s must not: %s", f.Path, imp, rule.pkg, rule.why)
 				}
 			}

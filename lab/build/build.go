@@ -16,6 +16,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"mailraft/internal/structure"
 )
 
 // Mailraft compiles the mailraft binary with edits applied and writes it to
@@ -51,7 +53,7 @@ func Mailraft(path string, edits ...Edit) error {
 // Root returns the root directory of the mailraft module. The working directory
 // must be inside that module or the lab module.
 func Root() (string, error) {
-	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "mailraft").Output()
+	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", structure.Module).Output()
 	if err != nil {
 		return "", fmt.Errorf("find the source tree: %w", err)
 	}

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"mailraft/internal/structure"
 )
 
 var variants = map[string][]Edit{
@@ -36,7 +38,7 @@ func TestVariantsCompile(t *testing.T) {
 
 func TestOverlayAppliesAllEditsOfAFile(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := Overlay(dir, Edit{"go.mod", "module mailraft", "module a"}, Edit{"go.mod", "module a", "module b"}); err != nil {
+	if _, err := Overlay(dir, Edit{"go.mod", "module " + structure.Module, "module a"}, Edit{"go.mod", "module a", "module b"}); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(filepath.Join(dir, "go.mod")); err != nil || !strings.HasPrefix(string(text), "module b\n") {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/internal/structure"
 	"mailraft/lab/testname"
 )
 
@@ -17,7 +18,7 @@ var (
 	patternFlag = regexp.MustCompile(`\s-(?:run|skip)[ =]['"]?([^\s'"]+)`)
 	packageArg  = regexp.MustCompile(`\s(\./[\w./-]+)( -name)?`)
 	bareName    = regexp.MustCompile(`\bTest[A-Z]\w*`)
-	linkerFlag  = regexp.MustCompile(`-X ([\w/]+)\.(\w+)=`)
+	linkerFlag  = regexp.MustCompile(`-X \$module([\w/]+)\.(\w+)=`)
 )
 
 // TestRunPatterns checks every alternative of the -run and -skip patterns in CI,
@@ -95,7 +96,7 @@ func TestVersionVariableExists(t *testing.T) {
 	if m == nil {
 		t.Fatal("build.sh has no -X flag")
 	}
-	if _, ok := loadSource(t).packages[m[1]].Scope().Lookup(m[2]).(*types.Var); !ok {
+	if _, ok := loadSource(t).packages[structure.Module+m[1]].Scope().Lookup(m[2]).(*types.Var); !ok {
 		t.Errorf("build.sh sets %s.%s, which isn't a variable", m[1], m[2])
 	}
 }

@@ -1,6 +1,6 @@
-// Command licenses prints the third-party license notices that ship in
-// mailraft's distribution packages. It lists every module linked into mailraft,
-// followed by the full text of their license files.
+// Command licenses prints the license notices that ship in mailraft's
+// distribution packages. After mailraft's own license, it lists every module
+// linked into mailraft, followed by the full text of their license files.
 //
 // It fails if a module has no recognized license. Run it from the source tree.
 package main
@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -23,7 +24,10 @@ import (
 )
 
 func main() {
-	modules, err := listModules("mailraft/cmd/mailraft")
+	modules, err := listModules("./cmd/mailraft")
+	if err == nil {
+		err = writeOwnLicense(os.Stdout)
+	}
 	if err == nil {
 		err = write(os.Stdout, modules)
 	}
@@ -31,6 +35,23 @@ func main() {
 		fmt.Fprintln(os.Stderr, "licenses:", err)
 		os.Exit(1)
 	}
+}
+
+// writeOwnLicense writes mailraft's LICENSE file to w, or says that there is none.
+func writeOwnLicense(w io.Writer) error {
+	root, err := build.Root()
+	if err != nil {
+		return err
+	}
+	text, err := os.ReadFile(filepath.Join(root, "LICENSE"))
+	if errors.Is(err, fs.ErrNotExist) {
+		text, err = []byte("No license has been chosen for mailraft itself yet.\n"), nil
+	}
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(w, "%s\n", text)
+	return err
 }
 
 // module is a Go module and the license files that cover its linked packages.
@@ -164,7 +185,7 @@ func write(w io.Writer, modules []module) error {
 			}
 		}
 	}
-	fmt.Fprintf(w, "No license has been chosen for mailraft itself yet. It includes this third-party software:\n\n%s", list.String())
+	fmt.Fprintf(w, "mailraft includes this third-party software:\n\n%s", list.String())
 	texts := slices.SortedFunc(maps.Keys(users), func(a, b string) int {
 		return cmp.Or(cmp.Compare(users[a][0], users[b][0]), cmp.Compare(a, b))
 	})

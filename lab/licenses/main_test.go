@@ -6,7 +6,7 @@ import (
 )
 
 func TestEveryModuleHasItsLicense(t *testing.T) {
-	modules, err := listModules("mailraft/cmd/mailraft")
+	modules, err := listModules("./cmd/mailraft")
 	if err != nil {
 		t.Fatal(err)
 	}

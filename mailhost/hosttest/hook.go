@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"mailraft/internal/structure"
 	"mailraft/internal/system"
 )
 
@@ -14,7 +15,7 @@ import (
 // rest of the test.
 func BuildHook(t *testing.T) {
 	dir := t.TempDir()
-	if out, err := exec.Command("go", "build", "-o", dir, "mailraft/cmd/mailraft-hook").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-o", dir, structure.Module+"/cmd/mailraft-hook").CombinedOutput(); err != nil {
 		t.Fatalf("build the hook: %v\n%s", err, out)
 	}
 	replace(t, &system.Executable, func() (string, error) { return filepath.Join(dir, "mailraft"), nil })

@@ -3,11 +3,17 @@ package porttest
 import (
 	"fmt"
 	"os"
+	"reflect"
 	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"mailraft/cluster/port"
 )
+
+// clusterPrefix starts the import paths of the packages below cluster.
+var clusterPrefix = strings.TrimSuffix(reflect.TypeFor[port.Port]().PkgPath(), "port")
 
 // Main runs a package's tests and then checks for goroutine leaks. It fails if
 // goroutines from Raft or the cluster packages are still running five seconds
@@ -32,7 +38,7 @@ func leakedStacks() string {
 		buf = buf[:runtime.Stack(buf, true)]
 		leaked = nil
 		for _, g := range strings.Split(string(buf), "\n\n")[1:] { // skip the current goroutine
-			if strings.Contains(g, "mailraft/cluster/") || strings.Contains(g, "hashicorp/raft") {
+			if strings.Contains(g, clusterPrefix) || strings.Contains(g, "hashicorp/raft") {
 				leaked = append(leaked, g)
 			}
 		}

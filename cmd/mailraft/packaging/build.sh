@@ -7,13 +7,14 @@ umask 022 # file permissions carry over into the packages
 
 here=cmd/mailraft/packaging
 out=bin/packages
+module=$(go list -m)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) # for reproducible builds
 export SOURCE_DATE_EPOCH
 
 # build_programs compiles mailraft and its hook. It fails if the wrong Go version was used.
 build_programs() {
 	# shellcheck disable=SC2086 # BUILDFLAGS may contain multiple flags
-	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X mailraft/member.packaged=$VERSION" -o "$STAGE/" ./cmd/mailraft ./cmd/mailraft-hook
+	GOOS=linux GOARCH=$ARCH CGO_ENABLED=0 go build $BUILDFLAGS -ldflags "-w -X $module/member.packaged=$VERSION" -o "$STAGE/" ./cmd/mailraft ./cmd/mailraft-hook
 	built=$(go version "$STAGE/mailraft")
 	case $built in
 	*": $GOTOOLCHAIN") ;;
@@ -37,7 +38,7 @@ write_manual() {
 
 # copy_documents copies the docs and the design notes they link to, preserving paths so that relative links work.
 copy_documents() {
-	git ls-files ':(glob)*.md' ':(glob)**/DESIGN.md' docs ':!*.go' | while read -r file; do
+	git ls-files LICENSE ':(glob)*.md' ':(glob)**/DESIGN.md' docs ':!*.go' | while read -r file; do
 		install -D -m 644 "$file" "$STAGE/doc/$file"
 	done
 	find "$STAGE/doc" -exec touch -d "@$SOURCE_DATE_EPOCH" {} +
