@@ -8,7 +8,7 @@ E2E = ./e2e/...
 .PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
-.PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes
+.PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes decide test-decide
 
 ##@ Everyday tasks
 
@@ -362,6 +362,16 @@ audit: packages
 ## Regenerate the console screenshots in the docs. Requires Chromium.
 pictures:
 	go -C lab test -tags e2e -vet=off -count=1 -timeout 10m -run 'TestConsole$$|TestHelpdesk$$|TestConsoleShowsSite$$' ./e2e -pictures $(CURDIR)/docs/pictures
+
+# See "Open decisions" in docs/development/maintaining.md. make passes the variables in the environment.
+## Apply the owner's choices: LICENSE=SPDX-ID LICENSE_FILE=FILE MODULE=PATH CONTACT=ADDRESS.
+decide:
+	go -C lab run ./decide
+	go -C lab mod edit -fmt
+
+## Test decide in a scratch clone of the last commit, and build the packages there.
+test-decide:
+	go -C lab test -tags e2e -vet=off -count=1 -timeout 20m ./decide
 
 # An existing release's files are never overwritten.
 ## Save a data directory, the encoded fields and the API as a compatibility baseline for later versions.
