@@ -8,7 +8,7 @@ E2E = ./e2e/...
 .PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
-.PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes decide test-decide
+.PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes decide test-decide relay-soak relay-soak-ci
 
 ##@ Everyday tasks
 
@@ -127,6 +127,16 @@ soak:
 	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$|TestCorruptionStorms|TestLostContentStorms' ./simulation
 	SIM_STEPS=all SIM_FORMATIONS=2000 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run TestFormation ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
+
+RELAYTIME ?= 1h
+
+## Run a three-member relay with recurring faults for RELAYTIME=1h, and check for lost mail and leaks. Takes RELAYFLAGS.
+relay-soak: lab
+	bin/mailraft-lab relay-soak --time $(RELAYTIME) $(RELAYFLAGS)
+
+# Short rounds leave time for each type of fault.
+relay-soak-ci:
+	$(MAKE) relay-soak RELAYTIME=5m RELAYFLAGS='--interval 15s'
 
 ##@ Integration tests (require root)
 

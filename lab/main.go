@@ -33,6 +33,7 @@ func main() {
 		Name: "mailraft-lab", Usage: "benchmarks and fault injection tests for mailraft", Version: member.Version, HideHelpCommand: true,
 		Commands: []*cli.Command{
 			benchCommand(), enduranceCommand(), gapsCommand(), tortureCommand(), partialCommand(), episodeCommand(), powercutCommand(),
+			relaySoakCommand(),
 		},
 	}
 	err := app.RunContext(ctx, os.Args)

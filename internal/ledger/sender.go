@@ -38,6 +38,8 @@ type Sender struct {
 	// Progress, if not nil, is called after each acknowledgment with the total
 	// so far. Sessions may call it concurrently.
 	Progress func(accepted int)
+	// Login, if not nil, is called after EHLO to start TLS and authenticate.
+	Login func(*smtp.Client) error
 
 	next  atomic.Int64 // number of the next message
 	runID string       // random prefix that keeps markers unique across runs
@@ -178,6 +180,9 @@ func (s *Sender) dial(ctx context.Context, addr string) (*conn, error) {
 	c, err := smtp.NewClient(nc, "localhost")
 	if err == nil {
 		err = c.Hello("ledger.invalid")
+	}
+	if err == nil && s.Login != nil {
+		err = s.Login(c)
 	}
 	if err != nil {
 		nc.Close()

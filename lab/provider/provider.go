@@ -104,6 +104,16 @@ func (p *Provider) Log() Log {
 	return l
 }
 
+// TakeDeliveries removes the deliveries from the log and returns them, so that
+// a long test doesn't run out of memory.
+func (p *Provider) TakeDeliveries() []Delivery {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	taken := p.log.Deliveries
+	p.log.Deliveries = nil
+	return taken
+}
+
 // Throttle defers the next n messages with 454, like Amazon SES.
 func (p *Provider) Throttle(n int) {
 	p.mu.Lock()

@@ -1,0 +1,203 @@
+// Package soak runs a three-member relay under steady mail and recurring faults,
+// for as long as you like. It needs Linux, but not root.
+//
+// A run consists of rounds. In each, applications submit mail while one fault
+// is injected. Once the cluster is healthy and its queue is empty, we audit the
+// round's mail and measure the resources in use. Then we forget that mail and
+// empty the logs, so the test itself doesn't grow. The first failed round ends
+// the run, which leaves its logs in place.
+package soak
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"os"
+	"time"
+
+	"mailraft/internal/await"
+	"mailraft/internal/ledger"
+	"mailraft/lab/provider"
+)
+
+// The load is ten messages a second, of 12 KB on average. The allowances in
+// growth.go depend on it.
+const (
+	sessions        = 6
+	sessionInterval = 600 * time.Millisecond
+	minSize         = 300
+	maxSize         = 24_000
+)
+
+const (
+	// maxFaultTime is twice shadow-resubmit-time-span, so that the others take
+	// over the mail of about half of the members that fail.
+	maxFaultTime = time.Minute
+	// settleTimeout outlasts the five minutes that a deferred message may wait.
+	settleTimeout = 10 * time.Minute
+	// maxDuplicates is how many extra copies an interruption may cause: one for
+	// each connection to the provider, plus a second of a member's deliveries
+	// that it hadn't recorded yet. See "When a message can arrive twice" in
+	// docs/reference/guarantees.md.
+	maxDuplicates = providerConnections + providerRate/members
+)
+
+// Options configures Run.
+type Options struct {
+	Exe      string        // path to the mailraft binary
+	Dir      string        // absolute path of an empty directory for data and logs
+	Time     time.Duration // how long to keep starting rounds
+	Interval time.Duration // how long each round sends mail
+	Out      io.Writer     // receives a line per round, and the report
+}
+
+// Run runs rounds until o.Time has passed or ctx is done, and prints a report.
+// A round that's in progress is cut short, but still audited. Run returns an
+// error if a check failed.
+func Run(ctx context.Context, o Options) error {
+	r, err := startRelay(ctx, o.Exe, o.Dir)
+	if err != nil {
+		return fmt.Errorf("start the relay: %w", err)
+	}
+	defer r.stop()
+
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, o.Time)
+	defer cancel()
+
+	var total tally
+	var usage growth
+	rounds := 0
+	for ; err == nil && ctx.Err() == nil; rounds++ {
+		f := faults[rounds%len(faults)]
+		var t tally
+		t, err = r.runRound(ctx, f, o.Interval)
+		total.add(t)
+		if err == nil {
+			err = usage.measure(r.survivor())
+		}
+		fmt.Fprintf(o.Out, "%9s  %-15s %s; %s\n", time.Since(began).Round(time.Second), f.name, t, &usage)
+
+		if err != nil {
+			err = fmt.Errorf("round %d (%s): %w", rounds+1, f.name, err)
+		} else {
+			err = r.emptyLogs()
+		}
+	}
+
+	fmt.Fprintf(o.Out, "\n%d rounds in %s: %s\n\n", rounds, time.Since(began).Round(time.Second), total)
+	usage.report(o.Out)
+	return err
+}
+
+// runRound sends mail for the given time or until ctx is done, injects f
+// meanwhile, and audits the result.
+func (r *relay) runRound(ctx context.Context, f fault, length time.Duration) (tally, error) {
+	ctx, cancel := context.WithTimeout(ctx, length)
+	defer cancel()
+
+	sender := &ledger.Sender{
+		Ledger:     ledger.New(),
+		From:       "app@example.org",
+		Login:      r.logIn,
+		Sessions:   sessions,
+		Interval:   sessionInterval,
+		RetryDelay: 200 * time.Millisecond,
+		Timeout:    2 * maxFaultTime, // so that no transaction is left with a paused member
+		Recipient:  func(n int) string { return fmt.Sprintf("user%d@example.com", n) },
+		Size:       func(int) int { return minSize + rand.N(maxSize-minSize) },
+	}
+	for _, m := range r.Members {
+		sender.Targets = append(sender.Targets, m.SMTP)
+	}
+	sent := make(chan struct{})
+	go func() {
+		defer close(sent)
+		sender.Run(ctx)
+	}()
+
+	var err error
+	wasInjected := await.Sleep(ctx, length/4)
+	if wasInjected {
+		err = f.inject(r, func() { await.Sleep(ctx, time.Second+rand.N(min(length/2, maxFaultTime))) })
+	}
+	<-sent
+	if err == nil {
+		err = r.settle(!f.noFlush)
+	}
+
+	t, auditErr := audit(sender.Ledger.Entries(), r.provider.TakeDeliveries(), f.duplicates)
+	if replies := sender.Ledger.Rejections(); len(replies) > 0 {
+		err = errors.Join(err, fmt.Errorf("the relay rejected valid mail: %s", replies[0]))
+	}
+	if t.accepted == 0 && wasInjected { // a round that was cut short may have sent nothing
+		err = errors.Join(err, errors.New("the relay accepted no mail"))
+	}
+	return t, errors.Join(err, auditErr)
+}
+
+func (r *relay) emptyLogs() (err error) {
+	for _, m := range r.Members {
+		err = errors.Join(err, os.Truncate(m.LogFile(), 0))
+	}
+	return err
+}
+
+// A tally counts messages by their fate.
+type tally struct {
+	accepted   int
+	lost       int // accepted, but not delivered intact
+	duplicates int // extra copies, other than those that an application sent
+}
+
+func (t *tally) add(other tally) {
+	t.accepted += other.accepted
+	t.lost += other.lost
+	t.duplicates += other.duplicates
+}
+
+func (t tally) String() string {
+	return fmt.Sprintf("%d accepted, %d lost, %d duplicates", t.accepted, t.lost, t.duplicates)
+}
+
+// audit compares what the applications sent with what the provider received. It
+// fails if a message is lost, if there are more than the allowed duplicates, or
+// if anything else arrived: a bounce, corrupt mail, or mail of an earlier round.
+func audit(sent []ledger.Entry, received []provider.Delivery, allowedDuplicates int) (t tally, err error) {
+	copies := map[[32]byte]int{} // by checksum, which covers the marker
+	for _, d := range received {
+		_, sum := ledger.Fingerprint([]byte(d.Text))
+		copies[sum]++
+	}
+
+	var lost []string
+	for _, e := range sent {
+		n := copies[e.Sum]
+		delete(copies, e.Sum)
+		t.duplicates += max(0, n-e.Attempts)
+		if e.Acked.IsZero() {
+			continue
+		}
+		t.accepted++
+		if n == 0 {
+			lost = append(lost, e.QueueID)
+		}
+	}
+
+	if t.lost = len(lost); t.lost > 0 {
+		err = fmt.Errorf("%w; queue IDs: %v", errLost, lost)
+	}
+	if t.duplicates > allowedDuplicates {
+		err = errors.Join(err, fmt.Errorf("%d duplicates, but the fault explains at most %d", t.duplicates, allowedDuplicates))
+	}
+	for _, d := range received {
+		if _, sum := ledger.Fingerprint([]byte(d.Text)); copies[sum] > 0 {
+			return t, errors.Join(err, fmt.Errorf("the provider got mail that no application sent in this round:\n%.2000s", d.Text))
+		}
+	}
+	return t, err
+}
+
+var errLost = errors.New("accepted mail didn't reach the provider")
