@@ -35,8 +35,10 @@ import (
 // interfaces that package admin needs from a member. Access to the exported
 // fields isn't synchronized.
 type Boundary struct {
-	t *testing.T
-	f *fsm.FSM
+	t  *testing.T
+	fs vfs.FS // holds db
+	db *state.DB
+	f  *fsm.FSM
 	// mu serializes calls to apply.
 	mu    sync.Mutex
 	Index uint64    // index of the last log entry
@@ -87,14 +89,9 @@ const Witness = 0
 // is named w1.
 func NewTopology(t *testing.T, shards ...int) *Boundary {
 	t.Helper()
-	fatal := func(err error) { panic(err) }
-	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
-
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := &Boundary{t: t, f: fsm.New(db, fatal, hclog.NewNullLogger()), Now: Start, Content: map[mail.ContentID]string{}}
-	t.Cleanup(func() { b.f.Close(); db.Close() })
+	b := &Boundary{t: t, fs: vfs.NewMem(), Now: Start, Content: map[mail.ContentID]string{}}
+	b.open()
+	t.Cleanup(b.close)
 
 	b.Member = api.MemberStatus{ID: M1, Name: "m1", Version: "1.2.3", Role: api.RaftLeader, Leader: M1, Term: 4, CommitIndex: 99,
 		AppliedIndex: 98, Lag: 1, LeaseLeft: 7000, DiskFree: 5 << 30, DiskTotal: 9 << 30,
@@ -111,6 +108,27 @@ func NewTopology(t *testing.T, shards ...int) *Boundary {
 
 	b.createBoundary(shards)
 	return b
+}
+
+func (b *Boundary) open() {
+	fatal := func(err error) { panic(err) }
+	db, err := state.Open(state.Options{FS: b.fs, Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	b.db, b.f = db, fsm.New(db, fatal, hclog.NewNullLogger())
+}
+
+func (b *Boundary) close() {
+	b.f.Close()
+	b.db.Close()
+}
+
+// Restart reopens the state machine from its stored state. No view may be open.
+func (b *Boundary) Restart() {
+	b.db.Sync()
+	b.close()
+	b.open()
 }
 
 // SetVoters makes the members with IDs 1 to n the voters.

@@ -49,6 +49,24 @@ func (r *relay) send(attempts ...mail.Outcome) mail.ID {
 	return id
 }
 
+// report applies a report about one message.
+func (r *relay) report(a mail.AttemptResult) {
+	r.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{a}})
+}
+
+// attemptDSNs reports the outcome o for each queued DSN, and returns their number.
+func (r *relay) attemptDSNs(o mail.Outcome) (n int) {
+	v := r.View()
+	defer v.Close()
+	for m := range v.Active(admintest.M1) {
+		if m.HasNullSender() {
+			r.Report(m.ID, o)
+			n++
+		}
+	}
+	return n
+}
+
 func relayOutcome(result mail.Result, held bool, blame mail.Blame) mail.Outcome {
 	reply := mail.Reply{Code: 550, Text: "daily limit"}
 	return mail.Outcome{Result: result, Held: held, Blame: blame, Queue: mail.QueueRelay.Key(smartHost), Reply: reply}
@@ -139,7 +157,7 @@ func TestPartlyAcceptedMessageIsASuccess(t *testing.T) {
 	for i := range outcomes {
 		outcomes[i].Recipient = i
 	}
-	r.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{{ID: id, Outcomes: outcomes}}})
+	r.report(mail.AttemptResult{ID: id, Outcomes: outcomes})
 	if !r.isHealthy(t) {
 		t.Error("the smart host is reported as rejecting all mail")
 	}
@@ -211,12 +229,8 @@ func TestUnreturnedMailIsReportedUntilConfirmed(t *testing.T) {
 			if c.bounce.Result != 0 {
 				report.Bounce = r.submission("")
 			}
-			r.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{report}})
-			v := r.View()
-			defer v.Close()
-			for bounce := range v.Active(admintest.M1) {
-				r.Report(bounce.ID, c.bounce)
-			}
+			r.report(report)
+			r.attemptDSNs(c.bounce)
 
 			r.send(relayed)
 			st := currentStatus(t, r.Boundary)
@@ -228,5 +242,24 @@ func TestUnreturnedMailIsReportedUntilConfirmed(t *testing.T) {
 				t.Errorf("after confirming: %q", st.Reasons)
 			}
 		})
+	}
+}
+
+func TestUnreturnedMailIsReportedAcrossRestarts(t *testing.T) {
+	r := newRelay(t)
+	id := r.send(held)
+	r.Restart()
+	r.report(mail.AttemptResult{ID: id, Outcomes: []mail.Outcome{expired}, Bounce: r.submission("")})
+	r.Restart()
+	r.attemptDSNs(unknown)
+	r.Restart()
+	if st := currentStatus(t, r.Boundary); !strings.Contains(fmt.Sprint(st.Reasons), "were not notified: 1 recipient") {
+		t.Fatalf("got %q", st.Reasons)
+	}
+
+	r.Must(command.KindRollback, command.Rollback{By: "op"})
+	r.Restart()
+	if !r.isHealthy(t) {
+		t.Error("the warning came back after it was dismissed")
 	}
 }
