@@ -32,7 +32,8 @@ type BounceRun struct {
 	Reply    string    // latest rejection
 }
 
-// bounceHistory holds a destination's rejections since its last successful delivery.
+// bounceHistory holds a destination's rejections since its last successful
+// delivery, not counting deliveries with the null sender.
 type bounceHistory struct {
 	BounceRun
 	bounces []rejection // oldest first, one per sender and recipient
@@ -74,7 +75,10 @@ func (h *bounceHistory) isWidespread(since mail.Time, minSenders int) bool {
 func (d *Deliverer) recordBounces(j *Job, results []RecipientResult, now mail.Time) {
 	name := cmp.Or(j.Destination.Database, j.Destination.Addr)
 	if slices.ContainsFunc(results, func(res RecipientResult) bool { return res.Reply.Code/100 == 2 && !res.Duplicate }) {
-		delete(d.bounces, name)
+		// A server that rejects every sender may still accept the resulting bounces.
+		if !j.NullSender {
+			delete(d.bounces, name)
+		}
 		return
 	}
 	if j.Destination.IsResubmit {

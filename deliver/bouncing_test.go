@@ -80,3 +80,28 @@ func TestBounceRunsCoverNextHopsButNotMXDomains(t *testing.T) {
 		})
 	}
 }
+
+func TestAcceptedBouncesDoNotEndARun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult {
+			if a.NullSender {
+				return reply(a, 250, "2.0.0")
+			}
+			return reply(a, 554, "5.7.1")
+		}
+		d := w.start(t)
+		for i := range minBouncedSendersPerHour {
+			w.add("relay", 1, toAddress("smtp://relay.test:25"), func(j *Job) {
+				j.ReversePath = fmt.Sprintf("s%d@example.test", i)
+				j.Recipients[0].Address = fmt.Sprintf("r%d@domain.test", i)
+			})
+			advance(time.Minute)
+			w.add("relay", 1, toAddress("smtp://relay.test:25"), func(j *Job) { j.ReversePath, j.NullSender = "", true })
+			advance(time.Minute)
+		}
+		if got := d.BounceRuns(); len(got) != 1 {
+			t.Errorf("got %v, want one run", got)
+		}
+	})
+}

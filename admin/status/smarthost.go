@@ -106,7 +106,7 @@ func (e *evaluator) evaluateSmartHosts() {
 		} else {
 			p.fixes = []fix{
 				advise("Check the account, and see which mail has bounced", "mailraft message track --state failed").withEffect(
-					"This clears when the server accepts a message. To avoid bounces, give the next hop --retry-rejected."),
+					"This clears when the server accepts mail other than a bounce. To avoid bounces, give the next hop --retry-rejected."),
 			}
 		}
 		e.add(p)

@@ -176,6 +176,36 @@ func TestSuccessAtFallbackKeepsTheWarning(t *testing.T) {
 	}
 }
 
+func TestAcceptedBouncesDoNotHideRejections(t *testing.T) {
+	r := newRelay(t)
+	for range 5 {
+		r.report(mail.AttemptResult{ID: r.send(), Outcomes: []mail.Outcome{bounced}, Bounce: r.submission("")})
+		if n := r.attemptDSNs(relayed); n != 1 {
+			t.Fatalf("relayed %d bounces, want 1", n)
+		}
+	}
+	if r.isHealthy(t) {
+		t.Error("every message was rejected, but the cluster is healthy")
+	}
+}
+
+func TestAcceptedDelayWarningKeepsTheWarning(t *testing.T) {
+	r := newRelay(t)
+	r.send(held)
+	r.send(held)
+	id := r.send(held)
+
+	r.Pass(5 * time.Hour)
+	r.Must(command.KindDelays, command.Delays{IDs: []mail.ID{id}})
+	r.report(mail.AttemptResult{ID: id, StatusDSN: r.submission(""), Notified: []mail.DSNEvent{{Event: mail.NotifyDelay}}})
+	if n := r.attemptDSNs(relayed); n != 1 {
+		t.Fatalf("relayed %d delay warnings, want 1", n)
+	}
+	if st := currentStatus(t, r.Boundary); !strings.Contains(fmt.Sprint(st.Reasons), "is rejecting all mail") {
+		t.Errorf("all mail is still held, but got %q", st.Reasons)
+	}
+}
+
 func TestUnreachableSmartHostAffectsDeliveryAnswer(t *testing.T) {
 	r, failing := newRelay(t), working(1)
 	failing.Unusable = []api.UnusableDestination{{Name: smartHost, Queue: held.Queue, Since: admintest.Start.Add(-time.Hour)}}

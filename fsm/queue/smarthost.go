@@ -20,7 +20,11 @@ func updateRejectionRuns(t *tables.Tx, m *tables.Message, outcomes []mail.Outcom
 		switch hop := o.Queue.NextHop(); {
 		case hop == "" || o.ViaFallback || !hasRecipient(m, o.Recipient):
 		case o.Result.IsSuccess():
-			accepted = append(accepted, hop)
+			// A smart host that rejects our senders may still accept the DSNs
+			// about that mail.
+			if !m.HasNullSender() {
+				accepted = append(accepted, hop)
+			}
 		case o.Blame != 0 && m.Recipients[o.Recipient].State == tables.Pending:
 			extendRejectionRun(t, m, o)
 		}

@@ -17,7 +17,7 @@ const (
 )
 
 // RejectionRun records a smart host's rejections since it last accepted mail
-// from any member.
+// from any member. Mail with the null sender neither extends nor ends it.
 type RejectionRun struct {
 	NextHop string     `cbor:"1,keyasint"` // normalized by directory.NextHopKey
 	Since   mail.Time  `cbor:"2,keyasint"` // first rejection
