@@ -143,6 +143,33 @@ func TestHeldMailNeverGoesToFallback(t *testing.T) {
 	})
 }
 
+func TestExpiredMessageDoesNotTakeHeldRecipientsToFallback(t *testing.T) {
+	for name, c := range map[string]struct{ firstHeld, wantContacts, wantReports int }{
+		"the later transactions are held":  {firstHeld: maxRecipients, wantContacts: 1, wantReports: 2},
+		"all are held, and share a bounce": {firstHeld: 0, wantContacts: 0, wantReports: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newHostPair(directory.NextHop{}, directory.NextHop{})
+				p.behave(isDown, throttles)
+				p.addFor(firstHost, 3*maxRecipients, func(j *Job) {
+					j.Expires = now()
+					for i := c.firstHeld; i < len(j.Recipients); i++ {
+						j.Recipients[i].Held = true
+					}
+				})
+				p.start(t)
+				advance(30 * time.Second)
+
+				_, contacts := p.takeContacts()
+				if n := p.results()[mail.Expired]; n != 3*maxRecipients || contacts != c.wantContacts || len(p.reports) != c.wantReports {
+					t.Errorf("%d recipients expired in %d reports, after %d deliveries to the fallback", n, len(p.reports), contacts)
+				}
+			})
+		})
+	}
+}
+
 func TestHeldMailIsSentTogetherAfterAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newHostPair(directory.NextHop{}, directory.NextHop{})
