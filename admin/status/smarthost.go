@@ -120,7 +120,9 @@ func (e *evaluator) evaluateSmartHosts() {
 			text: fmt.Sprintf("%s: %s of mail accepted between %s and %s",
 				key, english.Plural(u.Recipients, "recipient", ""), u.From, u.Until),
 			fixes: []fix{
-				advise("See which mail has to be sent again", "mailraft message track --state expired"),
+				advise("See which mail has to be sent again", "mailraft message track --state expired").withEffect(
+					"Its content is only kept for " + mail.FormatDuration(e.SafetyNetHoldTime) +
+						" after it expired (safety-net-hold-time), even while this warning remains."),
 				advise("Then dismiss this warning", "mailraft boundary confirm-loss"),
 			},
 		})

@@ -293,3 +293,23 @@ func TestUnreturnedMailIsReportedAcrossRestarts(t *testing.T) {
 		t.Error("the warning came back after it was dismissed")
 	}
 }
+
+func TestUnreturnedMailWarningSaysThatContentIsDeleted(t *testing.T) {
+	r := newRelay(t)
+	r.Must(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1h"}})
+	id := r.send(held, expired)
+	for _, shadow := range []mail.MemberID{admintest.M2, admintest.M3} {
+		r.Must(command.KindDiscard, command.Discard{Member: shadow, IDs: []mail.ID{id}})
+	}
+	r.Pass(time.Hour + time.Minute)
+	r.Must(command.KindExpire, command.Limit{Rows: 100})
+
+	v := r.View()
+	defer v.Close()
+	if _, exists := v.Message(id); exists {
+		t.Error("the message has outlived its hold time")
+	}
+	if st := currentStatus(t, r.Boundary); !strings.Contains(fmt.Sprint(st), "content is only kept for 1h after it expired") {
+		t.Errorf("got %+v", st)
+	}
+}
