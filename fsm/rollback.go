@@ -13,7 +13,8 @@ import (
 //   - A report of such a rollback. c.From is the time of the newest of the old
 //     disks. The state keeps the interval from then until now as a warning.
 //   - An administrator's confirmation of that warning, if c.From is zero. It
-//     also clears Boundary.Unreturned.
+//     also clears Boundary.Unreturned. As a known limitation, it doesn't say
+//     which losses the administrator has seen, so it covers all of them.
 //   - A report that only c.Member's disk was reverted. That only affects the
 //     mailbox database copies on its host, so package failover handles it.
 //
