@@ -1,7 +1,9 @@
 package status
 
 import (
+	"encoding/json"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -311,5 +313,26 @@ func TestUnreturnedMailWarningSaysThatContentIsDeleted(t *testing.T) {
 	}
 	if st := currentStatus(t, r.Boundary); !strings.Contains(fmt.Sprint(st), "content is only kept for 1h after it expired") {
 		t.Errorf("got %+v", st)
+	}
+}
+
+// Delay warnings take the default route, where a newsletter's would hold up other mail.
+func TestRelayGuideSendsNoDelayWarnings(t *testing.T) {
+	guide, err := os.ReadFile("../../docs/standalone/relay.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, block, _ := strings.Cut(string(guide), "```json\n")
+	var settings struct{ Parameters map[string]string }
+	if err := json.NewDecoder(strings.NewReader(block)).Decode(&settings); err != nil {
+		t.Fatal(err)
+	}
+
+	r := newRelay(t)
+	r.Must(command.KindConfigure, command.Configure{Set: settings.Parameters})
+	ids := []mail.ID{r.send(), r.send(held)}
+	r.Pass(48 * time.Hour)
+	if n := r.Must(command.KindDelays, command.Delays{IDs: ids}).Count; n != 0 {
+		t.Errorf("%d messages get a delay warning before they expire", n)
 	}
 }
