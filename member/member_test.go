@@ -147,7 +147,7 @@ func (h *testBoundary) start(i int) {
 	}
 	h.members[i] = m
 	h.t.Cleanup(func() {
-		if h.members[i] == m {
+		if slices.Contains(h.members, m) {
 			m.Stop()
 		}
 	})

@@ -3,7 +3,10 @@
 package member
 
 import (
+	"crypto/tls"
+	"encoding/binary"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,8 +15,11 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/cluster/pki"
+	"mailraft/cluster/port"
 	"mailraft/fsm/command"
 	"mailraft/internal/ledger"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 	"mailraft/member/recovery"
@@ -200,6 +206,7 @@ func TestLostMembersReturnAfterRecovery(t *testing.T) {
 // operator.
 func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
 	h := newTestBoundary(t, 3)
+	h.addFormerMember() // so that the second voter only counts if the first one lists it
 	for i := range h.configs {
 		h.stop(i)
 	}
@@ -232,6 +239,116 @@ func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
 	for _, m := range h.members[1:3] {
 		h.until(m.cfg.Name+" waits for an operator", func() bool { _, waits := m.greeter.Restriction(); return waits })
 	}
+}
+
+// addFormerMember adds a member and removes it again. It returns the CA, opened
+// with the secret on that member's disk.
+func (h *testBoundary) addFormerMember() *pki.CA {
+	h.t.Helper()
+	i := h.configure(func(c *config.Config) { c.Name, c.Dir = "former", filepath.Join(h.dir, "former") })
+	h.join(i)
+	h.ready()
+	id, b := h.members[i].id, h.members[i].fsm.Settings().Boundary
+	h.propose(command.KindMemberRemove, command.MemberRemove{Member: id.ID, SkipDrain: true})
+	h.stop(i)
+	h.configs, h.members = h.configs[:i], h.members[:i]
+	h.until("the others know that it has left", func() bool {
+		return !slices.ContainsFunc(h.members, func(m *Member) bool {
+			v := m.fsm.View()
+			defer v.Close()
+			_, isFormer := v.FormerMember(id.ID)
+			return !isFormer || len(m.fsm.Settings().Boundary.Voters) != i
+		})
+	})
+	h.ready()
+
+	ca, err := pki.OpenCA(b.CA, b.CAKey, id.Secret())
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return ca
+}
+
+// denyAs connects to m as an invented member, and rejects it in the name of a
+// working cluster of the given generation. It returns once m has evaluated that.
+func (h *testBoundary) denyAs(ca *pki.CA, id mail.MemberID, generation byte, m *Member) {
+	h.t.Helper()
+	key, csr, keyErr := pki.NewRequest()
+	who := pki.Identity{Boundary: ca.Boundary(), Role: pki.RoleMember, Member: id, Name: "invented"}
+	der, issueErr := ca.Issue(csr, who, time.Now(), pki.CertLifetime)
+	cert, certErr := tls.X509KeyPair(pki.EncodeCert(der), key)
+	conn, dialErr := tls.Dial("tcp", m.cfg.Cluster.Listen, &tls.Config{
+		InsecureSkipVerify:   true,
+		NextProtos:           []string{port.Raft},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &cert, nil },
+	})
+	if err := errors.Join(keyErr, issueErr, certErr, dialErr); err != nil {
+		h.t.Fatal(err)
+	}
+	defer conn.Close()
+
+	greeting := "\xa3\x03" + string(rune(generation)) + "\x0a\xf5\x0f\x81\x6b127.0.0.1:1" // has a lease and another voter
+	const denial = "\xa1\x01\x62no"
+	for _, message := range []string{greeting, denial} {
+		if _, err := conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(message))), message...)); err != nil {
+			h.t.Fatal(err)
+		}
+	}
+	if n, err := io.Copy(io.Discard, conn); n <= 1 { // the first byte only accepts the connection
+		h.t.Fatalf("%s sent no greeting: %v", m.cfg.Name, err)
+	}
+}
+
+// A removed member's disk has the CA's key, which can sign any number of members.
+func TestInventedMembersCannotStopAWorkingMajority(t *testing.T) {
+	for name, generation := range map[string]byte{"a larger cluster": 1, "a recovered cluster": 9} {
+		t.Run(name, func(t *testing.T) {
+			h := newTestBoundary(t, 3)
+			ca := h.addFormerMember()
+			for _, m := range h.members {
+				for id := mail.MemberID(1); id <= 4; id++ {
+					h.denyAs(ca, id, generation, m)
+				}
+				if reason, _ := m.greeter.Restriction(); reason != "" {
+					t.Fatalf("invented members stopped %s: %s", m.cfg.Name, reason)
+				}
+			}
+			h.send(5)
+		})
+	}
+}
+
+// Images of the first two members have a quorum, and know none of the other three.
+func TestImagesOfTwoVotersStopWhenTheMajorityReturns(t *testing.T) {
+	h := newTestBoundary(t, 2)
+	var images []config.Config
+	for i := range h.configs {
+		h.stop(i)
+	}
+	for i := range h.configs {
+		images = append(images, cloneDataDir(t, h.configs[i]))
+		h.start(i)
+	}
+	h.ready()
+	for range 3 {
+		h.join(h.configure())
+	}
+	h.until("all five are voters", func() bool {
+		return !slices.ContainsFunc(h.members, func(m *Member) bool { return len(m.fsm.Settings().Boundary.Voters) < 5 })
+	})
+
+	for i := range h.configs {
+		h.stop(i)
+	}
+	for i, image := range images {
+		h.replaceDisk(i, image)
+		h.start(i)
+	}
+	h.ready()
+	for i := len(images); i < len(h.configs); i++ {
+		h.start(i)
+	}
+	h.until("the restored members stop for good", func() bool { return h.isUnusable(0) && h.isUnusable(1) })
 }
 
 // awaitRecordedCommit waits until every member knows that member i's log has

@@ -115,8 +115,8 @@ type peer struct {
 	// log used to be longer, which means that our disk was rolled back.
 	saysWeRolledBack bool
 	// isSuspect is set if the peer could be an attacker. Either it was removed
-	// or replaced, or it's unknown and its certificate may come from a stolen
-	// CA.
+	// or replaced, or it's unknown and its certificate may have been signed with
+	// the CA key on a stolen or discarded disk.
 	isSuspect bool
 }
 
@@ -176,7 +176,7 @@ func (g *Greeter) Dialled(c net.Conn) error {
 	if err := sendMessage(c, mine); err != nil {
 		return err
 	}
-	return g.finishHandshake(c, theirs.Greeting, mine, theirs.Verdict)
+	return g.finishHandshake(c, theirs.Greeting, mine, theirs.Verdict, false /* isIncoming */)
 }
 
 // exchange sends our greeting and reads the listener's response.
@@ -221,7 +221,7 @@ func (g *Greeter) Accepted(c net.Conn) error {
 	if err := readMessage(c, &theirVerdict); err != nil {
 		return err
 	}
-	return g.finishHandshake(c, theirs, mine, theirVerdict)
+	return g.finishHandshake(c, theirs, mine, theirVerdict, true /* isIncoming */)
 }
 
 // newGreeting returns a greeting that describes this member. g.mu must not be
@@ -422,7 +422,7 @@ func (g *Greeter) queryGreeting(addr string, id mail.MemberID) (greeting, error)
 // peer (mine) and its verdict on us (theirVerdict). Recording it may change
 // this member's condition, for example to rolled back. It returns an error if
 // the two members must not exchange messages.
-func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdict verdict) error {
+func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdict verdict, isIncoming bool) error {
 	who := identityOf(c)
 	// The sender's ID isn't transmitted, so take it from the certificate.
 	theirs.sender = who.Member
@@ -444,6 +444,7 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	_, isFormer := v.FormerMember(who.Member)
 	_, isListed := v.Member(who.Member)
 	b, _ := v.Boundary()
+	hasAnyoneLeft := hasFormerMembers(v)
 	v.Close()
 
 	// Decide whether the peer could be an attacker. While b.Theft is set,
@@ -452,6 +453,15 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	// replaced, when b.Theft has been cleared but the cluster port still trusts
 	// the stolen CA.
 	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
+
+	// Every former member's disk has the CA key too, so a working majority only
+	// believes an unknown peer that it has dialed itself, at an address from a
+	// peer that it trusts (see greetRivals). A sole voter can't afford that,
+	// since it may be an old image that knows none of the real members.
+	isInWorkingMajority := len(b.Voters) > 1 && g.hadLeaseRecently()
+	if isIncoming && hasAnyoneLeft && isInWorkingMajority {
+		mayBeForged = true
+	}
 	mayBeImpostor := !isListed && mayBeForged
 	p.isSuspect = isFormer || mayBeImpostor
 
@@ -489,6 +499,13 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 		return fmt.Errorf("%s is waiting for an administrator: %s", who.Name, theirVerdict.WaitReason)
 	}
 	return nil
+}
+
+func hasFormerMembers(v *tables.View) bool {
+	for range v.FormerMembers() {
+		return true
+	}
+	return false
 }
 
 // hasOtherCA reports whether the peer's certificate was signed by a CA other

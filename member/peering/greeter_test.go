@@ -207,7 +207,7 @@ func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 		g.peers = map[mail.MemberID]peer{}
 		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLifetime).Cert.Leaf}
 		recovered := greeting{Generation: 7, HasLease: true}
-		if g.finishHandshake(c, recovered, verdict{DenialReason: "it was recovered alone"}, verdict{DenialReason: "it was lost"}) == nil {
+		if g.finishHandshake(c, recovered, verdict{DenialReason: "it was recovered alone"}, verdict{DenialReason: "it was lost"}, true) == nil {
 			t.Fatal("handshake with a denied member succeeded")
 		}
 		if got := decideCondition(localMember{id: 1, generation: 1}, g.peers).kind; got != want {
