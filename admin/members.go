@@ -176,6 +176,8 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	if req.Compromised {
 		req.Now = true
 		p.warnf(theftWarning)
+	} else {
+		p.warnKeysOnDisk(m.Name)
 	}
 	p.warnSecretRevoked(req.Compromised)
 
@@ -211,6 +213,16 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	}
 	p.addItemAndStep(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
+}
+
+// warnKeysOnDisk explains that removing the named member doesn't revoke the keys on its disk.
+func (p *plan) warnKeysOnDisk(name string) {
+	p.warnf("%s's disk has the cluster's CA key; wipe it once the member has left and you've salvaged any mail that only it has. "+
+		"If you can't, run: mailraft boundary ca rotate", name)
+	if b, _ := p.view.Boundary(); len(b.JoinSecrets) > b.RevokedSecrets {
+		p.warnf("%s may also have the join secret; after the removal, run \"mailraft boundary revoke-secret\" "+
+			"and put a new one in cluster.join-secret-file on the other hosts", name)
+	}
 }
 
 // lostPerEntry is the maximum number of messages in one ContentLost command.

@@ -57,7 +57,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 		}
 	}
 	ch, err := remove(api.MemberRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
-	if err != nil || ch.Count != 4 || len(ch.Warnings) == 0 || lost() != 0 {
+	if err != nil || ch.Count != 4 || len(ch.Warnings) < 2 || lost() != 0 {
 		t.Errorf("dry run: %v, %+v", err, ch)
 	}
 	for _, id := range ids {

@@ -216,11 +216,12 @@ func (c *formingCluster) awaitWarning(want string) {
 	})
 }
 
-func (c *formingCluster) post(path string, body any) {
+func (c *formingCluster) post(path string, body any) (change api.Change) {
 	c.t.Helper()
-	if err := api.NewClient(c.any().cfg.Socket).Post(c.ctx, path, nil, body, new(api.Change)); err != nil {
+	if err := api.NewClient(c.any().cfg.Socket).Post(c.ctx, path, nil, body, &change); err != nil {
 		c.t.Fatalf("%s: %v", path, err)
 	}
+	return change
 }
 
 // swapDisk stops h and exchanges its data directory for the one named other,
@@ -520,7 +521,9 @@ func TestRemovedNameIsBarredUntilReadmitted(t *testing.T) {
 	c.writeConfigs(3, "")
 	c.awaitWarning("m4: is a voter, but isn't in cluster.members")
 	c.writeConfigs(4, "")
-	c.post("/v1/members/m4/remove", &api.MemberRequest{})
+	if change := c.post("/v1/members/m4/remove", &api.MemberRequest{}); !strings.Contains(fmt.Sprint(change.Warnings), "revoke-secret") {
+		t.Errorf("got warnings %q, want the advice to replace the join secret", change.Warnings)
+	}
 	c.awaitReason(extra, "mailraft boundary readmit m4")
 	c.awaitVoters(c.hosts[:3]...)
 
