@@ -70,6 +70,9 @@ type Response struct {
 	Report *Report `cbor:"12,keyasint,omitempty"` // the answer to an inquiry
 	// IsFormer is set along with Error if the requested ID is a former member's.
 	IsFormer bool `cbor:"13,keyasint,omitempty"`
+	// IsUnanimous is set if Error follows from the up-to-date replicated state, so
+	// that any other member would give the same answer for now.
+	IsUnanimous bool `cbor:"14,keyasint,omitempty"`
 }
 
 // A TemporaryError means that the member couldn't be reached or couldn't decide

@@ -3,6 +3,8 @@ package enroll
 import (
 	"context"
 	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -25,8 +27,9 @@ import (
 // configuration file lists.
 type Expected struct {
 	// IsInquiry asks for the server's Report. The other fields are then unused.
-	IsInquiry bool   `cbor:"1,keyasint,omitempty"`
-	Process   uint64 `cbor:"2,keyasint,omitempty"` // as in the sender's Report
+	IsInquiry bool `cbor:"1,keyasint,omitempty"`
+	// Nonce is the random number behind the Process in the sender's Report.
+	Nonce uint64 `cbor:"2,keyasint,omitempty"`
 	// Former is set if the sender still has the data of the member with that ID.
 	// Instead of joining, it asks whether it may set the data aside.
 	Former mail.MemberID `cbor:"3,keyasint,omitempty"`
@@ -42,8 +45,8 @@ type Report struct {
 	Witness          string            `cbor:"4,keyasint,omitempty"`
 	ForbidsFormation bool              `cbor:"5,keyasint,omitempty"`
 
-	// Process is a random number that changes when a waiting host restarts. It's
-	// zero for a running member.
+	// Process changes when a waiting host restarts; see [ProcessOf]. It's zero for
+	// a running member.
 	Process   uint64 `cbor:"6,keyasint,omitempty"`
 	IsEmpty   bool   `cbor:"7,keyasint,omitempty"`  // it has no data, and isn't about to get any
 	Boundary  string `cbor:"8,keyasint,omitempty"`  // ID of the cluster that its data belongs to, if known
@@ -51,6 +54,14 @@ type Report struct {
 	Waiting   string `cbor:"10,keyasint,omitempty"` // why it isn't running as a member, for display
 
 	Member mail.MemberID `cbor:"11,keyasint,omitempty"` // zero unless it's running as a member
+}
+
+// ProcessOf returns the Report.Process of a host that chose nonce. It's a hash,
+// so that reading a host's report isn't enough to send requests in its name. It's
+// never zero.
+func ProcessOf(nonce uint64) uint64 {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64(nil, nonce))
+	return max(binary.BigEndian.Uint64(sum[:]), 1)
 }
 
 // ErrWrongSecret means that the two ends of a connection don't have the same join secret.

@@ -79,10 +79,21 @@ func (auth *Authority) handleJoin(ctx context.Context, r enroll.Request, gatekee
 	resp, err := admit(ctx, r)
 	if err != nil {
 		logRejection(name, r.Member.JoinedFrom, err)
-		return enroll.Response{Error: err.Error(), IsTemporary: errors.Is(err, cluster.ErrNoQuorum)}
+		return enroll.Response{
+			Error:       err.Error(),
+			IsTemporary: errors.Is(err, cluster.ErrNoQuorum),
+			IsUnanimous: errors.As(err, new(UnanimousError)),
+		}
 	}
 	return resp
 }
+
+// A UnanimousError is the reason for a rejection that follows from the replicated
+// state. Only return one after catching up, or it may be outdated.
+type UnanimousError string
+
+// Error returns the reason.
+func (e UnanimousError) Error() string { return string(e) }
 
 // rejectionLog logs rejected join requests. Anyone can cause one, so it's rate limited.
 type rejectionLog struct {
@@ -266,7 +277,7 @@ func (auth *Authority) tryJoin(ctx context.Context, kind command.Kind, c any) er
 	case len(results) == 0:
 		return errors.New("the cluster state changed while the token was being checked; try again")
 	case results[0].Rejected != nil:
-		return errors.New(results[0].Rejected.Text)
+		return UnanimousError(results[0].Rejected.Text)
 	}
 	return nil
 }
@@ -279,7 +290,7 @@ func (auth *Authority) propose(ctx context.Context, kind command.Kind, c any) er
 		return err
 	}
 	if result.Rejected != nil {
-		return errors.New(result.Rejected.Text)
+		return UnanimousError(result.Rejected.Text)
 	}
 	// The peer will reconnect with its new certificate immediately, possibly to
 	// this member.

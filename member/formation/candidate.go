@@ -2,9 +2,10 @@ package formation
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"reflect"
 	"slices"
@@ -30,6 +31,7 @@ type Candidate struct {
 	config  func() config.Config
 	dial    DialFunc
 	log     hclog.Logger
+	nonce   uint64 // see enroll.Expected.Nonce
 	process uint64 // see enroll.Report.Process
 
 	changing sync.RWMutex // write-locked while the data directory may be about to get a member
@@ -39,7 +41,11 @@ type Candidate struct {
 
 // NewCandidate returns a Candidate. current returns the host's latest configuration.
 func NewCandidate(current func() config.Config, dial DialFunc, log hclog.Logger) *Candidate {
-	c := &Candidate{config: current, dial: dial, log: log, process: max(rand.Uint64(), 1)}
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // never fails
+	nonce := binary.BigEndian.Uint64(random[:])
+
+	c := &Candidate{config: current, dial: dial, log: log, nonce: nonce, process: enroll.ProcessOf(nonce)}
 	c.reason.Store(new("looking for the other members"))
 	return c
 }
@@ -189,7 +195,7 @@ func (c *Candidate) join(ctx context.Context, cfg *config.Config, secret pki.Joi
 	c.changing.Lock()
 	defer c.changing.Unlock()
 	id, err := boundary.JoinWith(*cfg, func(r enroll.Request) (enroll.Response, error) {
-		r.Expected = &enroll.Expected{Process: c.process}
+		r.Expected = &enroll.Expected{Nonce: c.nonce}
 		response, err := c.askAny(ctx, addrs, secret, r)
 		if response.IsFormer {
 			err = errors.Join(err, boundary.AbandonJoin(cfg.Dir))
@@ -213,7 +219,7 @@ func (c *Candidate) setAside(ctx context.Context, cfg *config.Config, secret pki
 	if err != nil {
 		return err
 	}
-	r := enroll.Request{Expected: &enroll.Expected{Process: c.process, Former: disk.Member}}
+	r := enroll.Request{Expected: &enroll.Expected{Nonce: c.nonce, Former: disk.Member}}
 	r.Member.Name = cfg.Name
 	if _, err := c.askAny(ctx, addrs, secret, r); err != nil {
 		return err
@@ -229,6 +235,9 @@ func (c *Candidate) setAside(ctx context.Context, cfg *config.Config, secret pki
 
 // askAny sends r to each address until one accepts it, and otherwise returns the
 // first failure. The members may disagree while their configuration is changing.
+//
+// It stops at a unanimous rejection and returns that, since only an impostor would
+// answer differently. Run starts over after a delay.
 func (c *Candidate) askAny(ctx context.Context, addrs []string, secret pki.JoinSecret, r enroll.Request) (enroll.Response, error) {
 	var rejection enroll.Response
 	var first error
@@ -239,8 +248,13 @@ func (c *Candidate) askAny(ctx context.Context, addrs []string, secret pki.JoinS
 		if err == nil {
 			return response, nil
 		}
+
+		err = fmt.Errorf("cannot join at %s: %w", addr, err)
+		if response.IsUnanimous {
+			return response, err
+		}
 		if first == nil {
-			rejection, first = response, fmt.Errorf("cannot join at %s: %w", addr, err)
+			rejection, first = response, err
 		}
 	}
 	return rejection, first

@@ -56,7 +56,7 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 	}
 
 	name := r.Member.Name
-	if err := g.checkIsListed(ctx, &cfg, name, r.Expected.Process); err != nil {
+	if err := g.checkIsListed(ctx, &cfg, name, enroll.ProcessOf(r.Expected.Nonce)); err != nil {
 		return enroll.Response{}, err
 	}
 	// Our lease can outlast the quorum, so don't keep the host waiting for long.
@@ -66,7 +66,10 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 		return enroll.Response{}, fmt.Errorf("%s cannot reach a quorum: %w", cfg.Name, err)
 	}
 	if r.Expected.Former != 0 {
-		return enroll.Response{}, g.checkReadmitted(name, r.Expected.Former)
+		if err := g.checkReadmitted(name, r.Expected.Former); err != nil {
+			return enroll.Response{}, boundary.UnanimousError(err.Error())
+		}
+		return enroll.Response{}, nil
 	}
 
 	v := g.Authority.State.View()
@@ -74,7 +77,8 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 	_, isFormer := v.FormerMember(r.Member.ID)
 	v.Close()
 	if isFormer {
-		return enroll.Response{Error: "an earlier attempt to join was accepted, but that member has since left", IsFormer: true}, nil
+		const reason = "an earlier attempt to join was accepted, but that member has since left"
+		return enroll.Response{Error: reason, IsFormer: true, IsUnanimous: true}, nil
 	}
 
 	expected := command.ExpectedMember{Fingerprint: r.Expected.Fingerprint, Replace: old.ID, Witness: name == cfg.Cluster.Witness}
@@ -100,7 +104,7 @@ func (g *Gatekeeper) checkIsListed(ctx context.Context, cfg *config.Config, name
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s cannot connect back to %w", cfg.Name, err)
-	case report.Process != process || process == 0:
+	case report.Process != process:
 		return fmt.Errorf("%s found another host named %s at %s; use the same file on every host", cfg.Name, name, addr)
 	}
 	return nil
