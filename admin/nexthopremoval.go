@@ -26,8 +26,10 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 	}
 	routes := d.plannedRoutes(doc, gone)
 	hops := indexBy(append(slices.Collect(d.view.NextHops()), doc.NextHops...), api.NextHop.Key)
-	for _, n := range removals {
-		delete(hops, directory.NextHopKey(n.Name))
+	if !d.isDeclared { // otherwise a next hop may be kept, and then still needs its fallback
+		for _, n := range removals {
+			delete(hops, directory.NextHopKey(n.Name))
+		}
 	}
 
 	for _, n := range removals {
@@ -37,15 +39,16 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 		switch {
 		case !ok:
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
+		case d.isDeclared && (isUsed && protectsMail(old) || len(queued) > 0):
+			// The file has no way to force a removal. Rejecting it would hold up the
+			// new route, and the members may already have lost the old one's login.
+			d.warnf("the settings of next hop %s are kept because it's still in use or has queued mail; "+
+				"once nothing uses it and that mail has been rerouted, run: %s",
+				n.Name, phrase.ShellCommand("mailraft directory next-hop remove", n.Name))
+			continue
 		case isUsed && protectsMail(old):
 			d.requireForce(n.Kind, "" /* name */, "next hop %s is still in use, so mail would be sent without these settings: %s; "+
 				"first change the route, fallback, database copy or notification-next-hop that uses it", n.Name, old.Settings())
-		case len(queued) > 0 && !isUsed && d.isDeclared:
-			// A smart host is often replaced because its mail is stuck. That mail is
-			// only rerouted after the change, and the file has no way to force it.
-			d.warnf("the settings of next hop %s are kept for its queued mail; once that has been rerouted, run: %s",
-				n.Name, phrase.ShellCommand("mailraft directory next-hop remove", n.Name))
-			continue
 		case len(queued) > 0:
 			d.requireForce(n.Kind, "" /* name */, "%s", queued[0])
 		}

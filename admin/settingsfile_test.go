@@ -66,6 +66,20 @@ func (s declaredSite) export() api.Document {
 	return get[api.ExportedDocument](s.t, s.client, "/v1/directory").Document
 }
 
+func (s declaredSite) newPlan() *plan {
+	c := &call{Server: newServer(s.Boundary), ctx: s.t.Context(), req: &api.ChangeRequest{}}
+	c.openView()
+	s.t.Cleanup(c.closeView)
+	return &plan{call: c}
+}
+
+func (s declaredSite) nextHop(address string) api.NextHop {
+	v := s.View()
+	defer v.Close()
+	hop, _ := v.NextHop(address)
+	return hop
+}
+
 func TestSettingsFileCanBeRolledBack(t *testing.T) {
 	for name, edit := range map[string]func(*api.Document){
 		"added parameter":    func(d *api.Document) { d.Parameters["failover-after"] = "1m" },
@@ -176,9 +190,11 @@ func TestSettingsFileReplacesSmartHostWithQueuedMail(t *testing.T) {
 		Holders:  []mail.MemberID{admintest.M1, admintest.M2, admintest.M3},
 	}})
 
-	if s.apply(func(d *api.Document) { d.NextHops = nil }) == nil {
+	s.mustApply(func(d *api.Document) { d.NextHops = nil })
+	if s.nextHop("smtp://out:25").Credential == "" {
 		t.Error("the settings of a next hop that's still in use were removed")
 	}
+	s.mustApply(func(*api.Document) {})
 	s.mustApply(func(d *api.Document) { d.Domains[3].NextHop, d.NextHops[0].Address = "smtp://new:25", "smtp://new:25" })
 	if hops := s.export().NextHops; len(hops) != 2 {
 		t.Errorf("got next hops %v, want the old and the new one", hops)
@@ -200,12 +216,33 @@ func TestSettingsFileReplacesFallbackWithQueuedMail(t *testing.T) {
 		Holders:  []mail.MemberID{admintest.M1, admintest.M2, admintest.M3},
 	}})
 
-	if s.apply(func(d *api.Document) {
+	s.mustApply(func(d *api.Document) {
 		d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: "smtp://spare:25"}}
-	}) == nil {
+	})
+	if s.nextHop("smtp://spare:25").Credential == "" {
 		t.Error("the settings of a fallback that's still in use were removed")
 	}
+	s.mustApply(withFallback("smtp://spare:25"))
 	s.mustApply(withFallback("smtp://new:25"))
+}
+
+func TestSettingsFileReplacesSmartHostThatIsStillInUse(t *testing.T) {
+	const old, spare, replacement = "smtp://out:25", "smtp://spare:25", "smtp://new:25"
+	s := newDeclaredSite(t)
+	s.mustApply(func(d *api.Document) {
+		d.Parameters["notification-next-hop"] = old
+		d.NextHops = []api.NextHop{{Address: old, Credential: "out", Fallback: spare}, {Address: spare, Credential: "spare"}}
+	})
+
+	s.mustApply(func(d *api.Document) {
+		d.Parameters["notification-next-hop"] = old
+		d.Domains[3].NextHop, d.NextHops[0].Address = replacement, replacement
+	})
+	for _, address := range []string{old, spare, replacement} {
+		if s.nextHop(address).Credential == "" {
+			t.Errorf("%s has no login", address)
+		}
+	}
 }
 
 func TestSettingsFileKeepsTheLoginOfAUsedNextHop(t *testing.T) {
@@ -236,12 +273,23 @@ func TestSettingsFileKeepsTheLoginOfAUsedNextHop(t *testing.T) {
 			}
 
 			s.mustApply(declare(directory.TLSVerified))
-			if err := s.apply(tt.use); err == nil || !strings.Contains(err.Error(), tt.address+" is still in use") {
-				t.Errorf("removing only the settings: got error %v", err)
+			s.mustApply(tt.use)
+			if s.nextHop(tt.address).TLS != directory.TLSVerified {
+				t.Error("the settings were removed while they were in use")
+			}
+
+			// Unlike the file, a command is rejected.
+			req := api.DirectoryRequest{Remove: []api.ObjectName{{Kind: ops.NextHop, Name: tt.address}}}
+			if err := planDirectory(s.newPlan(), req); err == nil || !strings.Contains(err.Error(), tt.address+" is still in use") {
+				t.Errorf("removing the settings by command: got error %v", err)
 			}
 
 			// The settings can go together with their last use, or if they protect nothing.
+			s.mustApply(declare(directory.TLSVerified))
 			s.mustApply(func(*api.Document) {})
+			if s.nextHop(tt.address).Address != "" {
+				t.Error("the settings outlived their last use")
+			}
 			s.mustApply(declare(0))
 			s.mustApply(tt.use)
 			if hops := s.export().NextHops; len(hops) != 1 {
