@@ -90,6 +90,16 @@ func changedSettings(v *tables.View, old, next api.Document) api.Document {
 		Groups:     changedObjects(old.Groups, next.Groups, groupKey),
 	}
 
+	// Restore next hops that were removed by command. Otherwise a route that the
+	// file adds would send mail without the declared login and TLS policy.
+	changedHops := indexBy(changes.NextHops, api.NextHop.Key)
+	for _, hop := range next.NextHops {
+		_, isChanged := changedHops[hop.Key()]
+		if _, exists := v.NextHop(hop.Address); !exists && !isChanged {
+			changes.NextHops = append(changes.NextHops, hop)
+		}
+	}
+
 	for name, value := range next.Parameters {
 		if was, ok := old.Parameters[name]; !ok || was != value {
 			changes.Parameters[name] = value

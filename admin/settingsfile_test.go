@@ -299,6 +299,22 @@ func TestSettingsFileKeepsTheLoginOfAUsedNextHop(t *testing.T) {
 	}
 }
 
+func TestSettingsFileRestoresARemovedNextHop(t *testing.T) {
+	s := newDeclaredSite(t)
+	spare := api.NextHop{Address: "smtp://spare:25", Credential: "spare"}
+	s.mustApply(func(d *api.Document) { d.NextHops = append(d.NextHops, spare) })
+	remove := []api.ObjectName{{Kind: ops.NextHop, Name: spare.Address}}
+	post[api.Change](t, s.client, "/v1/directory", nil, api.DirectoryRequest{Remove: remove})
+
+	s.mustApply(func(d *api.Document) {
+		d.NextHops = append(d.NextHops, spare)
+		d.Domains[3].NextHop = spare.Address
+	})
+	if s.nextHop(spare.Address).Credential != spare.Credential {
+		t.Error("the new route lacks its declared login")
+	}
+}
+
 func TestSettingsFileFromFormerLeaderIsOutdated(t *testing.T) {
 	s := newDeclaredSite(t)
 	err := newServer(s.Boundary).ApplySettingsFile(t.Context(), tables.SettingsFile{}, []byte("{}"), "test")

@@ -100,7 +100,7 @@ func (m *Member) credentialNotices() []string {
 		}
 		if err := m.outgoing.CheckCredential(hop.Address); err != nil {
 			// The settings of a replaced smart host can outlive its credential.
-			const text = "%s; if you no longer use this next hop, run: %s; " +
+			const text = "%s; if you no longer use this next hop, delete it from the settings file or run: %s; " +
 				"otherwise fix that on this member, reload it with \"systemctl reload mailraft\", then run: %s"
 			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address)
 			test := phrase.ShellCommand("mailraft directory next-hop test", hop.Address)

@@ -154,7 +154,7 @@ func TestUnusableCredentialIsReportedWithoutMail(t *testing.T) {
 		if got := strings.Join(h.members[0].credentialNotices(), "; "); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("got notices %q, want %q", got, want)
 		}
-		for _, advice := range []string{"next-hop test smtp://relay.test:587", "next-hop remove smtp://relay.test:587"} {
+		for _, advice := range []string{"next-hop test smtp://relay.test:587", "next-hop remove smtp://relay.test:587", "settings file"} {
 			if hasNotice(h.members[0], advice) != (want != "") || h.faults() != "" {
 				t.Errorf("%q: got the wrong advice in %+v and %q", want, h.members[0].localReport().Notices, h.faults())
 			}
