@@ -48,7 +48,11 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	}
 	d.removeAddresses(req.Remove)
 
-	return d.finishPlan()
+	if err := d.finishPlan(); err != nil {
+		return err
+	}
+	d.addNextHopRemovalStep()
+	return nil
 }
 
 // removeAddresses plans the removal of the mailboxes and groups in objects.
@@ -267,8 +271,8 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 
 // finishPlan runs the checks that need the complete set of changes, such as for
 // conflicting addresses or an import that removes too many, and adds the
-// remaining steps. If the plan is invalid or needs "force", it returns an
-// *api.Problem listing the reasons.
+// steps for domains and addresses. If the plan is invalid or needs "force", it
+// returns an *api.Problem listing the reasons.
 func (d *directoryPlan) finishPlan() error {
 	d.checkAddresses()
 	if len(d.problems) == 0 { // invalid objects can't be resolved
@@ -308,10 +312,15 @@ func (d *directoryPlan) finishPlan() error {
 	}
 
 	d.addSteps()
+	return nil
+}
+
+// addNextHopRemovalStep adds the step for removeNextHops. It must be the plan's
+// last, since a domain, database or parameter may use those next hops until then.
+func (d *directoryPlan) addNextHopRemovalStep() {
 	if len(d.removedHops) > 0 {
 		d.addStep(command.KindNextHop, command.NextHops{Remove: d.removedHops, Force: d.force})
 	}
-	return nil
 }
 
 // checkDomains requires "force" for a change that would cut off a domain's

@@ -168,6 +168,7 @@ func (d *directoryPlan) importDocument(req api.ImportRequest, surplus surplus) e
 	if shortensHoldTime {
 		p.extend(parameterPlan)
 	}
+	d.addNextHopRemovalStep()
 
 	// Each step is committed separately, so simulate a plan that involves
 	// parameters or databases first. Otherwise a rejection could leave them

@@ -175,6 +175,24 @@ func TestListCanRemoveAddressesRestoredFromOldSettings(t *testing.T) {
 	}
 }
 
+func TestPruneRemovesNextHopsLast(t *testing.T) {
+	s := newDeclaredSite(t)
+	doc := s.export()
+	s.mustApply(func(d *api.Document) {
+		d.Parameters["notification-next-hop"] = "smtp://alerts:25"
+		d.NextHops = append(d.NextHops, api.NextHop{Address: "smtp://alerts:25", Credential: "alerts"})
+	})
+
+	doc.Parameters["safety-net-hold-time"] = "60h" // a shorter one postpones the parameters
+	p := s.newPlan()
+	if err := planImport(p, api.ImportRequest{Document: doc, Prune: true}); err != nil {
+		t.Fatal(err)
+	}
+	if len(p.steps) != 2 || p.steps[1].kind != command.KindNextHop {
+		t.Errorf("got steps %+v, want the parameters and then the removal", p.steps)
+	}
+}
+
 func TestPruneKeepsANextHopListedWithoutItsDefaultPort(t *testing.T) {
 	c := newClient(t, admintest.New(t))
 	hop := api.NextHop{Address: "smtps://relay.test:465", Credential: "relay"}
