@@ -103,6 +103,8 @@ func testRefusals(t *testing.T) {
 		"smarthost: {address: 'smtp://a:25', settings: {retry_rejected: 'true'}}":     "retry_rejected",
 		"smarthost: {address: 'smtp://a:25', settings: {fallback: 'smtp://a:25'}}":    "must differ",
 
+		"maintenance: true\nsmarthost: {address: 'smtp://a:25', settings: {connections_max: 2}}": accepted,
+
 		"service: {type: LoadBalancer}":         accepted,
 		relay:                                   accepted,
 		relay + "service: {type: LoadBalancer}": openRelay,

@@ -141,7 +141,7 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
   {{- if and (ne .tls "verified") (or .ca .settings.tls_name) }}
     {{- fail "smarthost.tls must be verified to use smarthost.ca or tls_name" }}
   {{- end }}
-  {{- if and .settings.connections_max (lt (int .settings.connections_max) (int $.Values.replicas)) }}
+  {{- if and .settings.connections_max (lt (int .settings.connections_max) (int $.Values.replicas)) (not $.Values.maintenance) }}
     {{- fail "smarthost.settings.connections_max must be at least replicas, because each member needs a connection" }}
   {{- end }}
   {{- if and .address (eq .address (.settings.fallback | default "")) }}
