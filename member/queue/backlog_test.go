@@ -301,7 +301,7 @@ func TestIdleMailboxDoesNotWaitForAHungOne(t *testing.T) {
 }
 
 // bounce queues a DSN to sender@far.test, about mail from the given kind of client.
-func (b *scheduleBench) bounce(kind mail.ClientKind) {
+func (b *scheduleBench) bounce(kind mail.ClientKind, relay bool) {
 	submission := func(envelope mail.Envelope) mail.Submission {
 		b.accepted++
 		b.Now++
@@ -313,7 +313,7 @@ func (b *scheduleBench) bounce(kind mail.ClientKind) {
 			Holders:  []mail.MemberID{admintest.M1, admintest.M2},
 		}
 	}
-	original := submission(mail.Envelope{ReversePath: "sender@far.test", Recipients: []string{"bob@example.test"}})
+	original := submission(mail.Envelope{ReversePath: "sender@far.test", Recipients: []string{"bob@example.test"}, Relay: relay})
 	original.Trace.Client = mail.Client{Kind: kind, Name: "client"}
 	id := b.Must(command.KindAccept, command.Accept{Submission: original}).ID
 
@@ -346,11 +346,14 @@ func TestOutsidersDSNsGoLastAtALimitedSmartHost(t *testing.T) {
 		}
 	}
 
-	for range flood {
-		b.bounce(mail.UntrustedClient)
+	const withRelay, withoutRelay = true, false
+	b.bounce(mail.TrustedClient, withoutRelay) // through a gateway
+	b.bounce(mail.UntrustedClient, withRelay)  // a milter added a recipient
+	for range flood - 2 {
+		b.bounce(mail.UntrustedClient, withoutRelay)
 	}
 	b.accept("first@far.test")
-	b.bounce(mail.UserClient)
+	b.bounce(mail.UserClient, withRelay)
 	b.accept("third@far.test")
 	for _, want := range []string{"first@far.test", "sender@far.test", "third@far.test", "sender@far.test"} {
 		if got := sendOne(); got != want {

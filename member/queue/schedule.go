@@ -367,8 +367,8 @@ func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination, list string) (w
 }
 
 // isOutsiderDSN reports whether m is a DSN that would count against a smart
-// host's limits, and is about mail from an untrusted client. We assume the latter
-// if the original message is gone, as it can be after a long backlog.
+// host's limits, and is about mail from a client that may not relay. We assume
+// the latter if the original message is gone, as it can be after a long backlog.
 func (q *dueQuery) isOutsiderDSN(m *tables.Message, to deliver.Destination) bool {
 	if m.Origin.IsZero() || m.Request != 0 || to.Key.Kind() != mail.QueueRelay {
 		return false
@@ -376,8 +376,11 @@ func (q *dueQuery) isOutsiderDSN(m *tables.Message, to deliver.Destination) bool
 	if hop, _ := q.v.NextHop(to.Addr); !hop.IsLimited() {
 		return false
 	}
+
+	// Neither test is enough alone. An inbound gateway can be a trusted client,
+	// and a milter that adds a recipient sets Relay.
 	original, ok := q.v.Message(m.Origin)
-	return !ok || original.Trace.Client.Kind == mail.UntrustedClient
+	return !ok || !original.Envelope.Relay || original.Trace.Client.Kind == mail.UntrustedClient
 }
 
 // orderTransactions applies the mailbox server's per-transaction recipient
