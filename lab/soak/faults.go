@@ -18,6 +18,8 @@ type fault struct {
 	// noFlush leaves all retries to the relay. Otherwise we end the round with
 	// "queue retry", because mail that was held or interrupted waits five minutes.
 	noFlush bool
+	// stallsSenders is set if every session may end up waiting for one member.
+	stallsSenders bool
 	// inject starts the fault, calls wait, and ends the fault.
 	inject func(r *relay, wait func()) error
 }
@@ -32,7 +34,7 @@ var faults = []fault{
 	{name: "daily limit", inject: (*relay).reachDailyLimit},
 	{name: "wiped disk", duplicates: maxDuplicates, inject: (*relay).wipeDisk},
 	{name: "provider outage", duplicates: providerConnections, inject: (*relay).stopProvider},
-	{name: "paused leader", duplicates: maxDuplicates, inject: (*relay).pauseLeader},
+	{name: "paused leader", duplicates: maxDuplicates, stallsSenders: true, inject: (*relay).pauseLeader},
 }
 
 // survivor returns the member that's never killed. A restart would hide a leak,

@@ -35,6 +35,9 @@ const (
 	// maxFaultTime is twice shadow-resubmit-time-span, so that the others take
 	// over the mail of about half of the members that fail.
 	maxFaultTime = time.Minute
+	// maxStall is how long a fault may keep the relay from accepting mail. It
+	// leaves time for an election.
+	maxStall = 15 * time.Second
 	// settleTimeout outlasts the five minutes that a deferred message may wait.
 	settleTimeout = 10 * time.Minute
 	// maxDuplicates is how many extra copies an interruption may cause: one for
@@ -118,24 +121,39 @@ func (r *relay) runRound(ctx context.Context, f fault, length time.Duration) (ta
 		sender.Run(ctx)
 	}()
 
-	var err error
+	var err, stallErr error
 	wasInjected := await.Sleep(ctx, length/4)
 	if wasInjected {
-		err = f.inject(r, func() { await.Sleep(ctx, time.Second+rand.N(min(length/2, maxFaultTime))) })
+		err = f.inject(r, func() {
+			stallErr = f.wait(ctx, rand.N(min(length/2, maxFaultTime)), sender.Ledger.Accepted)
+		})
 	}
 	<-sent
 	if err == nil {
 		err = r.settle(!f.noFlush)
 	}
 
-	t, auditErr := audit(sender.Ledger.Entries(), r.provider.TakeDeliveries(), f.duplicates)
+	t, auditErr := audit(sender.Ledger.Entries(), r.provider.TakeDeliveries(), f.duplicates, err == nil /* isSettled */)
 	if replies := sender.Ledger.Rejections(); len(replies) > 0 {
 		err = errors.Join(err, fmt.Errorf("the relay rejected valid mail: %s", replies[0]))
 	}
 	if t.accepted == 0 && wasInjected { // a round that was cut short may have sent nothing
 		err = errors.Join(err, errors.New("the relay accepted no mail"))
 	}
-	return t, errors.Join(err, auditErr)
+	return t, errors.Join(err, stallErr, auditErr)
+}
+
+// wait lets f last for a second plus d, or until ctx is done. It fails if that
+// took longer than maxStall, and no mail was accepted.
+func (f fault) wait(ctx context.Context, d time.Duration, accepted func() int) error {
+	await.Sleep(ctx, time.Second) // replies from before the fault don't count
+
+	began, before := time.Now(), accepted()
+	await.Sleep(ctx, d)
+	if elapsed := time.Since(began); elapsed > maxStall && accepted() == before && !f.stallsSenders {
+		return fmt.Errorf("the relay accepted no mail for %s during the fault", elapsed.Round(time.Second))
+	}
+	return nil
 }
 
 func (r *relay) emptyLogs() (err error) {
@@ -147,32 +165,39 @@ func (r *relay) emptyLogs() (err error) {
 
 // A tally counts messages by their fate.
 type tally struct {
-	accepted   int
-	lost       int // accepted, but not delivered intact
-	duplicates int // extra copies, other than those that an application sent
+	accepted    int
+	lost        int // accepted, but not delivered intact
+	undelivered int // like lost, but possibly still queued
+	duplicates  int // extra copies, other than those that an application sent
 }
 
 func (t *tally) add(other tally) {
 	t.accepted += other.accepted
 	t.lost += other.lost
+	t.undelivered += other.undelivered
 	t.duplicates += other.duplicates
 }
 
 func (t tally) String() string {
-	return fmt.Sprintf("%d accepted, %d lost, %d duplicates", t.accepted, t.lost, t.duplicates)
+	s := fmt.Sprintf("%d accepted, %d lost, %d duplicates", t.accepted, t.lost, t.duplicates)
+	if t.undelivered > 0 {
+		s += fmt.Sprintf(", %d undelivered", t.undelivered)
+	}
+	return s
 }
 
 // audit compares what the applications sent with what the provider received. It
 // fails if a message is lost, if there are more than the allowed duplicates, or
 // if anything else arrived: a bounce, corrupt mail, or mail of an earlier round.
-func audit(sent []ledger.Entry, received []provider.Delivery, allowedDuplicates int) (t tally, err error) {
+// Missing mail only counts as lost if the relay has settled, with an empty queue.
+func audit(sent []ledger.Entry, received []provider.Delivery, allowedDuplicates int, isSettled bool) (t tally, err error) {
 	copies := map[[32]byte]int{} // by checksum, which covers the marker
 	for _, d := range received {
 		_, sum := ledger.Fingerprint([]byte(d.Text))
 		copies[sum]++
 	}
 
-	var lost []string
+	var missing []string
 	for _, e := range sent {
 		n := copies[e.Sum]
 		delete(copies, e.Sum)
@@ -182,12 +207,18 @@ func audit(sent []ledger.Entry, received []provider.Delivery, allowedDuplicates 
 		}
 		t.accepted++
 		if n == 0 {
-			lost = append(lost, e.QueueID)
+			missing = append(missing, e.QueueID)
 		}
 	}
 
-	if t.lost = len(lost); t.lost > 0 {
-		err = fmt.Errorf("%w; queue IDs: %v", errLost, lost)
+	switch {
+	case len(missing) == 0:
+	case isSettled:
+		t.lost = len(missing)
+		err = fmt.Errorf("%w; queue IDs: %v", errLost, missing)
+	default:
+		t.undelivered = len(missing)
+		err = fmt.Errorf("accepted mail is undelivered, and may still be queued; queue IDs: %v", missing)
 	}
 	if t.duplicates > allowedDuplicates {
 		err = errors.Join(err, fmt.Errorf("%d duplicates, but the fault explains at most %d", t.duplicates, allowedDuplicates))

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"mailraft/internal/ledger"
@@ -59,9 +60,42 @@ func TestAudit(t *testing.T) {
 			received = append(received, provider.Delivery{Text: text})
 		}
 		sent := []ledger.Entry{{Sum: sum, Acked: time.Unix(1, 0), Attempts: c.attempts}}
-		if got, err := audit(sent, received, 1); (err == nil) != c.isValid {
+		if got, err := audit(sent, received, 1, true /* isSettled */); (err == nil) != c.isValid {
 			t.Errorf("%s: %v, error %v", c.name, got, err)
 		}
+	}
+}
+
+func TestQueuedMailIsNotLost(t *testing.T) {
+	got, err := audit([]ledger.Entry{{Acked: time.Unix(1, 0)}}, nil, 0, false /* isSettled */)
+	if err == nil || errors.Is(err, errLost) || got != (tally{accepted: 1, undelivered: 1}) {
+		t.Errorf("%v, error %v", got, err)
+	}
+}
+
+func TestLongFaultMustAcceptMail(t *testing.T) {
+	for _, c := range []struct {
+		name    string
+		fault   fault
+		length  time.Duration
+		step    int
+		isValid bool
+	}{
+		{"accepting", fault{}, time.Minute, 1, true},
+		{"stalled", fault{}, time.Minute, 0, false},
+		{"short", fault{}, maxStall, 0, true},
+		{"paused", fault{stallsSenders: true}, time.Minute, 0, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := 100
+			accepted := func() int {
+				n += c.step
+				return n
+			}
+			if err := c.fault.wait(t.Context(), c.length, accepted); (err == nil) != c.isValid {
+				t.Errorf("%s: error %v", c.name, err)
+			}
+		})
 	}
 }
 
