@@ -20,7 +20,7 @@ func relaySoakCommand() *cli.Command {
 		Name:  "relay-soak",
 		Usage: "run a local three-member relay with recurring faults, and check for lost mail, duplicates and leaks",
 		Description: `Prints a line after each fault. Ctrl-C ends the test early, with a final audit and the report.
-Exits with status 0 if all checks pass. Otherwise, exits with status 1 and keeps the data and logs.`,
+Exits with status 1 and keeps the data and logs if a check fails. Also keeps the data if a resource ends over its limit.`,
 		Flags: []cli.Flag{
 			&cli.DurationFlag{Name: "time", Value: time.Hour, Usage: "how long to run, such as 72h"},
 			&cli.DurationFlag{Name: "interval", Value: 2 * time.Minute, Usage: "how long to send mail for each fault"},
@@ -55,8 +55,14 @@ func runRelaySoak(c *cli.Context) error {
 		signal.Reset(os.Interrupt)
 		fmt.Fprintln(o.Out, "Waiting for the queue to empty, for the final audit. Press Ctrl-C again to skip it.")
 	})()
-	if err := soak.Run(c.Context, o); err != nil {
+	isOverLimit, err := soak.Run(c.Context, o)
+	if err != nil {
 		return fmt.Errorf("%w\ndata and logs are in %s", err, o.Dir)
+	}
+	if isOverLimit {
+		fmt.Fprintln(o.Out, "\nNo check failed, but a resource ended over its limit. Run for longer to tell a leak from a spike.")
+		fmt.Fprintf(o.Out, "Data and heap profile are in %s.\n", o.Dir)
+		return nil
 	}
 	fmt.Fprintln(o.Out, "\nAll checks passed.")
 	return os.RemoveAll(o.Dir)

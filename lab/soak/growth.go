@@ -49,9 +49,10 @@ var resources = [...]struct {
 	{name: "state MiB", allowance: 128, measure: sizeOf("state")},
 	// The log is trimmed to 64 MiB, but its file has free pages and grows in steps.
 	{name: "raft MiB", allowance: 256, measure: sizeOf("raft")},
-	// Records are deleted a day at a time. Two days of them take 550 MiB, and a
-	// compaction needs room for a copy.
-	{name: "tracking MiB", allowance: 1024, measure: sizeOf("tracking")},
+	// Records are deleted a day at a time, so we keep up to 25 hours of them, or
+	// 290 MiB. A compaction needs room for a copy. If they were never deleted,
+	// they'd exceed the allowance after about 56 hours.
+	{name: "tracking MiB", allowance: 640, measure: sizeOf("tracking")},
 }
 
 // maxExcesses is how many consecutive samples may exceed a limit. A leak stays
@@ -96,6 +97,9 @@ func (g *growth) add(s sample) (err error) {
 	}
 	return err
 }
+
+// isOverLimit reports whether the last sample exceeded any limit.
+func (g *growth) isOverLimit() bool { return g.excesses != [len(resources)]int{} }
 
 // String describes the last sample.
 func (g *growth) String() string {

@@ -39,7 +39,7 @@ const (
 )
 
 // Unlike the guide, we limit the Raft log and retain little mail, so that disk
-// usage levels off within the first hour.
+// usage levels off within the first hour, apart from a day of tracking records.
 const (
 	configTemplate = `name = %[1]q
 hostname = "%[1]s.example.org"

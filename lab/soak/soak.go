@@ -58,11 +58,12 @@ type Options struct {
 
 // Run runs rounds until o.Time has passed or ctx is done, and prints a report.
 // A round that's in progress is cut short, but still audited. Run returns an
-// error if a check failed.
-func Run(ctx context.Context, o Options) error {
+// error if a check failed. isOverLimit is true if a resource was over its limit
+// after the last round, which by itself isn't a failure.
+func Run(ctx context.Context, o Options) (isOverLimit bool, err error) {
 	r, err := startRelay(ctx, o.Exe, o.Dir)
 	if err != nil {
-		return fmt.Errorf("start the relay: %w", err)
+		return false, fmt.Errorf("start the relay: %w", err)
 	}
 	defer r.stop()
 
@@ -92,7 +93,7 @@ func Run(ctx context.Context, o Options) error {
 
 	fmt.Fprintf(o.Out, "\n%d rounds in %s: %s\n\n", rounds, time.Since(began).Round(time.Second), total)
 	usage.report(o.Out)
-	return err
+	return usage.isOverLimit(), err
 }
 
 // runRound sends mail for the given time or until ctx is done, injects f

@@ -110,6 +110,9 @@ func TestGrowthMustPersist(t *testing.T) {
 			if err := g.add(s); (err != nil) != (n == len(values)-1) {
 				t.Errorf("%s after %v: error %v", r.name, values[:n+1], err)
 			}
+			if got := g.isOverLimit(); got != (value == high) {
+				t.Errorf("%s after %v: isOverLimit is %v", r.name, values[:n+1], got)
+			}
 		}
 	}
 }
