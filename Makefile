@@ -134,7 +134,8 @@ RELAYTIME ?= 1h
 relay-soak: lab
 	bin/mailraft-lab relay-soak --time $(RELAYTIME) $(RELAYFLAGS)
 
-# Short rounds leave time for each type of fault.
+# Short rounds leave time for each type of fault. The faults are too brief for a
+# takeover after a kill or pause (35s), or to check that mail is still accepted.
 relay-soak-ci:
 	$(MAKE) relay-soak RELAYTIME=5m RELAYFLAGS='--interval 15s'
 

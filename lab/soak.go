@@ -25,7 +25,7 @@ Exits with status 1 and keeps the data and logs if a check fails. Also keeps the
 			&cli.DurationFlag{Name: "time", Value: time.Hour, Usage: "how long to run, such as 72h"},
 			&cli.DurationFlag{Name: "interval", Value: 2 * time.Minute, Usage: "how long to send mail for each fault"},
 			&cli.StringFlag{Name: "dir", Value: "/var/tmp", Usage: "`DIR` on the disk to test, in which to create a temporary directory"},
-			&cli.StringFlag{Name: "exe", Usage: "mailraft `BINARY` to test (default: built from the source tree)"},
+			&cli.StringFlag{Name: "exe", Usage: "mailraft `BINARY` to test (default: built in --dir, which must not be mounted noexec)"},
 		},
 		Action: runRelaySoak,
 	}
