@@ -8,6 +8,7 @@ package bench
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -59,24 +60,57 @@ type resource struct {
 	source    string // key in the output of hosts/testdata/sample.sh
 	unit      float64
 	slack     float64 // absolute growth to tolerate as noise in small values, in units
-	warmUp    float64 // extra slack for runs shorter than minWarmRun
 	perChange float64 // extra slack for each change that the users made during the run
+	ceiling   float64 // if nonzero, the check is against this fixed value instead, in units
 	limit     string  // note on what bounds its growth, if that takes over 15 minutes
 	mayGrow   bool    // exempt from the check, because it can't level off within a run
 }
 
-const megabyte = 1e6
+const (
+	megabyte = 1e6
+	mebibyte = 1 << 20
+)
+
+// A member's resident memory says little about leaks. Pebble's buffers double
+// after a burst of writes and don't shrink, and the garbage collector multiplies
+// each step by up to four. We therefore look for growth in the rest of the live
+// heap, and only hold the total to the sum of its parts' limits. See "Memory
+// usage over time" in docs/development/measurements.md.
+const (
+	stateBuffers    = 32 * mebibyte     // CacheSize in store/state, from which Pebble also takes the memtables
+	trackingBuffers = 2 * 16 * mebibyte // memTableSize in store/tracking, and a spare; these displace its smaller cache
+	ownHeap         = 16 * mebibyte     // the rest of the live heap; we measure 10 to 13 MB
+	garbage         = 128 * mebibyte    // see gcPercent in cmd/mailraft
+	outsideHeap     = 64 * mebibyte     // about 45 MB of executable, 10 MB for the runtime, and the Raft log
+
+	// The runtime retains 10% more than the heap needs.
+	maxMemberMemory = 1.1*(stateBuffers+trackingBuffers+ownHeap+garbage) + outsideHeap
+
+	// The heap is measured by sampling, with a standard deviation of about 1 MB.
+	heapError = 3 * megabyte
+)
+
+// The replication service lists deleted messages in a ledger for each mailbox.
+// It catches up when it compares a mailbox, as it does after a failover, so the
+// ledgers grow in steps.
+const (
+	// An entry has a Maildir GUID (about 46 bytes), a time (10) and punctuation
+	// (4). The margin is for duplicates that are removed after a failover.
+	ledgerEntrySize    = 70
+	deletionsPerChange = 0.25 // see changeOne in package hosts
+	// The second quarter has a failover, so its peak includes at least the first
+	// quarter's deletions.
+	ledgerGrowthPerChange = ledgerEntrySize * deletionsPerChange * (quarters - 1) / quarters
+)
 
 var resources = []resource{
-	// Pebble doubles its write buffers as they fill, and the garbage collector
-	// lets the heap reach four times the live data, so 8 MB of new buffers adds
-	// 32 MB. Under this load, that can happen as late as 40 minutes after
-	// startup.
-	{title: "Member memory (MB)", source: "process_resident_memory_bytes", unit: megabyte, warmUp: 32,
-		limit: "Caches and write buffers fill gradually"},
+	{title: "Member memory (MB)", source: "process_resident_memory_bytes", unit: megabyte, ceiling: maxMemberMemory / megabyte,
+		limit: "Write buffers and caches grow in steps, up to a limit"},
+	{title: "Member heap without database buffers (MB)", source: "test_own_heap_bytes", unit: megabyte, slack: heapError / megabyte},
 	{title: "Member goroutines", source: "go_goroutines", unit: 1},
 	{title: "Member open files", source: "process_open_fds", unit: 1},
 	{title: "Size of content/ (MB)", source: "content", unit: megabyte, slack: 1},
+	// An hour's submission results take 0.7 MB (see tables.SubmissionRetention).
 	{title: "Size of state/ (MB)", source: "state", unit: megabyte, slack: 1, limit: "Each submission's result is retained for an hour"},
 	// bbolt doubles its file when it fills up, and never shrinks it. This
 	// workload's log is just under 2 MiB, so any resubmission can trigger a
@@ -85,9 +119,8 @@ var resources = []resource{
 	{title: "Size of tracking/ (MB)", source: "tracking", unit: megabyte, mayGrow: true, limit: "Records are deleted a day at a time"},
 	{title: "Replication service memory (MB)", source: "service_memory", unit: megabyte},
 	{title: "Replication service open files", source: "service_files", unit: 1, slack: 2},
-	// A quarter of the changes are deletions, and each adds about 60 bytes to the
-	// ledger. Up to half of the run passes between the samples that we compare.
-	{title: "Replication service state (KB)", source: "service_records", unit: 1e3, perChange: 0.008,
+	{title: "Replication service state (KB)", source: "service_records", unit: 1e3},
+	{title: "Records of deleted messages (KB)", source: "service_ledgers", unit: 1e3, perChange: ledgerGrowthPerChange / 1e3,
 		limit: "The IDs of deleted messages are retained for 30 days"},
 	{title: "Total processes", source: "processes", unit: 1},
 	{title: "Messages in the Postfix queue", source: "postfix_queue", unit: 1, slack: 2},
@@ -95,9 +128,8 @@ var resources = []resource{
 
 const (
 	enduranceFile = "bin/endurance.json"
-	minCheckedRun = time.Hour     // in shorter runs, no mail leaves the Safety Net before the second quarter
-	minWarmRun    = 2 * time.Hour // in shorter runs, members are still warming up after the second quarter
-	maxGrowth     = 1.1           // limit on the last quarter's median divided by the second quarter's peak
+	minCheckedRun = time.Hour // in shorter runs, no mail leaves the Safety Net before the second quarter
+	maxGrowth     = 1.1       // limit on the last quarter's median divided by the second quarter's peak
 	quarters      = 4
 )
 
@@ -159,14 +191,11 @@ func ReportEndurance(root string, out io.Writer) error {
 }
 
 // checkGrowth returns an error listing each host and resource whose median in
-// the last quarter is too far above its peak in the second quarter. Resources
-// with mayGrow set are exempt.
+// the last quarter is above its ceiling or, if it has none, too far above its
+// peak in the second quarter. Resources with mayGrow set are exempt.
 func (c *EnduranceRun) checkGrowth() (err error) {
 	for _, r := range resources {
 		r.slack += r.perChange * float64(c.Changes)
-		if c.Time < minWarmRun {
-			r.slack += r.warmUp
-		}
 		for host, name := range hostNames {
 			early, late := c.valuesIn(1, host, r), c.valuesIn(quarters-1, host, r)
 			if host > 0 && len(early) == 0 && len(late) == 0 { // only the first host runs every program
@@ -175,9 +204,11 @@ func (c *EnduranceRun) checkGrowth() (err error) {
 			if len(early) == 0 || len(late) == 0 {
 				return fmt.Errorf("%s: no samples of %q for a quarter of the run", name, r.title)
 			}
-			if peak := slices.Max(early); !r.mayGrow && median(late) > maxGrowth*peak+r.slack {
-				err = errors.Join(err, fmt.Errorf("possible leak on %s: %q grew from a peak of %.1f to a median of %.1f",
-					name, r.title, peak, median(late)))
+
+			peak := slices.Max(early)
+			if allowed := cmp.Or(r.ceiling, maxGrowth*peak+r.slack); !r.mayGrow && median(late) > allowed {
+				err = errors.Join(err, fmt.Errorf("possible leak on %s: %q grew from a peak of %.1f to a median of %.1f, want at most %.1f",
+					name, r.title, peak, median(late), allowed))
 			}
 		}
 	}
@@ -234,10 +265,12 @@ The test fails if a resource's median in the last quarter of the run is more tha
 
 - 1 MB each for message content and state, and 2 MB for the Raft log.
 - 2 open files for the replication service, and 2 messages for the Postfix queue.
-- 8 bytes of replication service state per user change, because the service ` +
-	`[records deleted messages](../operations/privacy.md#deleted-mail-on-dovecot-servers).
-- 32 MB of memory for each member (the mailraft process on each host), because it is still warming up after half an hour. ` +
-	`This allowance doesn't apply with ~ENDURANCETIME=2h~ or longer.
+- %.0f bytes per user change for the replication service's ` +
+	`[records of deleted messages](../operations/privacy.md#deleted-mail-on-dovecot-servers).
+- %.0f MB for the heap of each member (the mailraft process on each host), because it is measured by sampling.
+
+A member's total memory [grows in steps](measurements.md#memory-usage-over-time), so it only has to stay below %.0f MB, ` +
+	`the sum of its parts' limits.
 
 The table shows the medians on ~mbx1~.
 
@@ -250,7 +283,8 @@ func (c *EnduranceRun) page() []byte {
 	for _, m := range c.Moves {
 		page = fmt.Appendf(page, "| %.0f | %s | %.0f | %d | %d |\n", m.At.Minutes(), m.Cause, m.Outage.Seconds(), m.Recent, m.Missing)
 	}
-	page = fmt.Appendf(page, enduranceGrowth, strings.Join(c.Damages, ".\n- "))
+	page = fmt.Appendf(page, enduranceGrowth, strings.Join(c.Damages, ".\n- "),
+		ledgerGrowthPerChange, heapError/megabyte, maxMemberMemory/megabyte)
 	for _, r := range resources {
 		early, late := median(c.valuesIn(1, 0, r)), median(c.valuesIn(quarters-1, 0, r))
 		page = fmt.Appendf(page, "| %s | %.3g | %.3g | %s |\n", r.title, early, late, r.limit)

@@ -33,19 +33,27 @@ func TestWarmUpAndFluctuationAreNotGrowth(t *testing.T) {
 	}
 }
 
-func TestMemoryJumpCountsAsWarmUpOnlyInShortRun(t *testing.T) {
-	for stretch, wantsError := range map[time.Duration]bool{1: false, 2: true} {
+func TestMemoryMayJumpButTheHeapMayNot(t *testing.T) {
+	for _, test := range []struct {
+		source        string
+		before, after float64 // in megabytes
+		wantsError    bool
+	}{
+		{source: "process_resident_memory_bytes", before: 120, after: 220},
+		{source: "process_resident_memory_bytes", before: 340, after: 350, wantsError: true},
+		{source: "test_own_heap_bytes", before: 11, after: 13},
+		{source: "test_own_heap_bytes", before: 11, after: 16, wantsError: true},
+	} {
 		c := runWithCurve(func(int) int { return 100 })
-		c.Time *= stretch
-		for i, s := range c.Samples {
-			c.Samples[i].At *= stretch
-			s.Values["process_resident_memory_bytes"] = 150 * megabyte
+		for _, s := range c.Samples {
+			s.Values[test.source] = test.before * megabyte
 			if s.At > 40*time.Minute {
-				s.Values["process_resident_memory_bytes"] = 180 * megabyte
+				s.Values[test.source] = test.after * megabyte
 			}
 		}
-		if err := c.checkGrowth(); (err != nil) != wantsError {
-			t.Errorf("a run of %s: %v", c.Time, err)
+
+		if err := c.checkGrowth(); (err != nil) != test.wantsError {
+			t.Errorf("%+v: %v", test, err)
 		}
 	}
 }
@@ -67,16 +75,24 @@ func TestRaftLogFileMayDoubleOnlyOnce(t *testing.T) {
 	}
 }
 
-func TestServiceStateMayOnlyGrowWithUserChanges(t *testing.T) {
-	for changes, wantsError := range map[int]bool{7000: false, 700: true} {
+func TestOnlyLedgersMayGrowWithUserChanges(t *testing.T) {
+	for _, test := range []struct {
+		source     string
+		changes    int
+		wantsError bool
+	}{
+		{source: "service_ledgers", changes: 7000},
+		{source: "service_ledgers", changes: 700, wantsError: true},
+		{source: "service_records", changes: 7000, wantsError: true},
+	} {
 		c := runWithCurve(func(int) int { return 100 })
-		c.Changes = changes
+		c.Changes = test.changes
 		for _, s := range c.Samples {
-			s.Values["service_records"] = 150e3 + 2e3*s.At.Minutes()
+			s.Values[test.source] = 150e3 + 2e3*s.At.Minutes()
 		}
 
-		if err := c.checkGrowth(); (err != nil) != wantsError {
-			t.Errorf("2 KB a minute with %d changes: %v", changes, err)
+		if err := c.checkGrowth(); (err != nil) != test.wantsError {
+			t.Errorf("2 KB a minute, %+v: %v", test, err)
 		}
 	}
 }

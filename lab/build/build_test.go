@@ -11,7 +11,7 @@ import (
 
 var variants = map[string][]Edit{
 	"Clock": Clock, "Disk": Disk, "QuickAlerts": QuickAlerts, "ShortLog": ShortLog, "NextRelease": NextRelease,
-	"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "ChangedHostFiles": ChangedHostFiles,
+	"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "ChangedHostFiles": ChangedHostFiles, "HeapProfile": HeapProfile,
 }
 
 // This catches source changes that break a variant. Otherwise only the slow

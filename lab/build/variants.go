@@ -8,6 +8,8 @@ var (
 	clockFile string
 	//go:embed testdata/disk.go
 	diskFile string
+	//go:embed testdata/heap.go
+	heapFile string
 	//go:embed testdata/nextkind.go
 	nextKindFile string
 	//go:embed testdata/nextentry.go
@@ -55,6 +57,15 @@ var (
 	// only retains log entries for four minutes.
 	QuickErasure = []Edit{
 		{"member/config/config.go", "c.Log.EraseInterval, 6*time.Hour", "c.Log.EraseInterval, time.Minute"},
+	}
+
+	// HeapProfile serves profiles regardless of the configuration, and adds the
+	// metric test_own_heap_bytes: the live heap without Pebble's memtables and
+	// block caches.
+	HeapProfile = []Edit{
+		{"member/http.go", "!m.cfg.HTTP.Pprof", "false"},
+		{"admin/status/health.go", "reg.MustRegister(r.Metrics...)", "reg.MustRegister(r.Metrics...)\n\treg.MustRegister(ownHeap)"},
+		{"admin/status/testheap.go", "", heapFile},
 	}
 
 	// WithoutDelimiters simulates a different version of mailraft that doesn't

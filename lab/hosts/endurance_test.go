@@ -7,7 +7,9 @@
 package hosts
 
 import (
+	"cmp"
 	"context"
+	"encoding/base64"
 	"fmt"
 	"os"
 	"os/exec"
@@ -43,6 +45,8 @@ func TestEndurance(t *testing.T) {
 	defer e.saveReport()
 	stopSampling := runInBackground(t, e.sampleHosts)
 	defer stopSampling()
+	stopProfiling := runInBackground(t, func(ctx context.Context) { e.saveHeapProfiles(ctx, length) })
+	defer stopProfiling()
 	stopWork := runInBackground(t, e.users.work)
 	defer stopWork()
 	stopTeam := runInBackground(t, e.writeToTeam)
@@ -358,6 +362,28 @@ func (e *endurance) sampleHosts(ctx context.Context) {
 		})
 	}
 	samplers.Wait()
+}
+
+// saveHeapProfiles saves a heap profile of mbx1's member in the middle of each
+// quarter of the run. If the leak check fails, compare bin/endurance-2.pprof
+// and bin/endurance-4.pprof with "go tool pprof -diff_base".
+func (e *endurance) saveHeapProfiles(ctx context.Context, length time.Duration) {
+	const fetch = "set -o pipefail; curl -fsS --max-time 20 http://127.0.0.1:8125/debug/pprof/heap | base64"
+	for quarter := range time.Duration(4) {
+		select {
+		case <-time.After(time.Until(e.began.Add(length/8 + quarter*length/4))):
+		case <-ctx.Done():
+			return
+		}
+
+		out, fetchErr := tryDebianHosts("", "run", "host1", "--", "bash", "-c", fetch)
+		profile, decodeErr := base64.StdEncoding.DecodeString(out)
+		// Write the file regardless, so that an earlier run's can't be mistaken for it.
+		writeErr := os.WriteFile(fmt.Sprintf("../../bin/endurance-%d.pprof", quarter+1), profile, 0o644)
+		if err := cmp.Or(fetchErr, decodeErr, writeErr); err != nil { // the host may be off
+			e.t.Logf("cannot save a heap profile: %v", err)
+		}
+	}
 }
 
 // parseSample extracts the values from the output of testdata/sample.sh,

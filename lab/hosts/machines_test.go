@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -65,7 +66,7 @@ var releases = map[string]struct {
 	"this":  {version: "0.1.0"},
 	"next":  {version: "0.2.0", edits: build.NextRelease},
 	"other": {version: "0.2.0", edits: build.ChangedHostFiles},
-	"quick": {version: "0.1.0", edits: build.QuickErasure},
+	"quick": {version: "0.1.0", edits: slices.Concat(build.QuickErasure, build.HeapProfile)},
 }
 
 // buildPackages builds a Debian package for each named release in DIR/NAME.
