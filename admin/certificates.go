@@ -55,6 +55,18 @@ func planCA(p *plan, req api.CARequest) error {
 			return api.Conflictf("a CA rotation is already in progress; see: mailraft boundary ca show")
 		}
 
+		// A stuck drain must not block the response to a theft.
+		for m := range p.view.Members() {
+			switch {
+			case !m.Leaving || m.RetiredAt != 0:
+			case b.Theft != nil:
+				p.warnf("%s is still being removed, so it will receive the new CA's key; wipe its disk once it has left", m.Name)
+			default:
+				return api.Conflictf("%s is still being removed, and would receive the new CA's key; "+
+					"wait until it has disappeared from: mailraft boundary members", m.Name)
+			}
+		}
+
 		c, err := p.CA.NewCA()
 		if err != nil {
 			return err

@@ -218,7 +218,7 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 // warnKeysOnDisk explains that removing the named member doesn't revoke the keys on its disk.
 func (p *plan) warnKeysOnDisk(name string) {
 	p.warnf("%s's disk has the cluster's CA key; wipe it once the member has left and you've salvaged any mail that only it has. "+
-		"If you can't, run: mailraft boundary ca rotate", name)
+		`If you can't, run "mailraft boundary ca rotate" after it has left, and then "mailraft boundary ca finish"`, name)
 	if b, _ := p.view.Boundary(); len(b.JoinSecrets) > b.RevokedSecrets {
 		p.warnf("%s may also have the join secret; after the removal, run \"mailraft boundary revoke-secret\" "+
 			"and put a new one in cluster.join-secret-file on the other hosts", name)

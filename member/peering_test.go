@@ -313,6 +313,13 @@ func TestInventedMembersCannotStopAWorkingMajority(t *testing.T) {
 					t.Fatalf("invented members stopped %s: %s", m.cfg.Name, reason)
 				}
 			}
+
+			// They could be real, so the admin must hear of them. Notices expire, so repeat the denial.
+			h.until("the denial is reported", func() bool {
+				h.denyAs(ca, 1, generation, h.members[0])
+				isDenial := func(n api.Notice) bool { return strings.Contains(n.Text, "rejected by invented") }
+				return slices.ContainsFunc(h.members[0].greeter.Notices(), isDenial)
+			})
 			h.send(5)
 		})
 	}
