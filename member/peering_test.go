@@ -200,6 +200,32 @@ func TestLostMembersReturnAfterRecovery(t *testing.T) {
 	h.send(5)
 }
 
+// The cluster is recovered from a member that was behind. When a lost member
+// returns, each rejects the other, and the status must blame the lost one.
+func TestReturningLostMemberIsBlamedForTheRejection(t *testing.T) {
+	h := newTestBoundary(t, 3)
+	h.stop(0)
+	h.ready()
+	h.send(5)
+	h.stop(1)
+	h.stop(2)
+	if r, err := recovery.Recover(h.configs[0], confirmedRequest(), quiet); err != nil || !r.Done {
+		t.Fatalf("recover: %v, %+v", err, r)
+	}
+	h.start(0)
+	h.until("the recovered member leads", func() bool { return h.members[0].node.Lease().Valid() })
+	h.start(1)
+
+	var rejections []api.Notice
+	h.until("the rejection is reported", func() bool {
+		rejections = slices.DeleteFunc(h.members[0].greeter.Notices(), func(n api.Notice) bool { return !strings.Contains(n.Text, "rejected") })
+		return len(rejections) > 0
+	})
+	if got, want := rejections[0].Name, h.configs[1].Name; got != want {
+		t.Errorf("the notice is about %s, want %s: %s", got, want, rejections[0].Text)
+	}
+}
+
 // A disk image is recovered in a drill and gains a second voter. The recovered
 // member can't stop the old majority on its own. Once both of its voters are
 // running, two clusters could deliver mail, so the old members wait for an

@@ -118,6 +118,7 @@ type peer struct {
 	// or replaced, or it's unknown and its certificate may have been signed with
 	// the CA key on a stolen or discarded disk.
 	isSuspect bool
+	isFormer  bool // the peer was removed, replaced or lost in a recovery
 }
 
 // saysRecoveredWithoutUs reports whether the peer claims that the cluster was
@@ -463,7 +464,7 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 		mayBeForged = true
 	}
 	mayBeImpostor := !isListed && mayBeForged
-	p.isSuspect = isFormer || mayBeImpostor
+	p.isSuspect, p.isFormer = isFormer || mayBeImpostor, isFormer
 
 	// A member without a lease accepts unknown members, since its leader may
 	// have joined while it was down. One with a lease already knows its leader,

@@ -82,7 +82,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 			add(id, p.name, "rejected: "+p.ourDenial+"; "+datadir.NewestMailWarning+
 				"; otherwise, replace it and salvage the mail on its disk: "+
 				phrase.ShellCommand("mailraft boundary token --replace", p.name))
-		case isRecent && p.theirDenial != "" && p.isSuspect:
+		case isRecent && p.theirDenial != "" && p.isSuspect && !p.isFormer:
 			add(g.Identity.ID, g.Identity.Name, "rejected by "+p.name+", which is not a current member: "+p.theirDenial+
 				"; if this member's disk is an old image, stop it; otherwise, stop "+p.name+" and rotate the CA if you don't control it")
 		case isRecent && p.ourDenial != "":
