@@ -39,6 +39,10 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 		switch {
 		case !ok:
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
+		case d.isDeclared && isUsed && !protectsMail(old) && len(queued) > 0:
+			// Queued mail prevents the removal, but the defaults have the same effect.
+			d.addNextHops([]api.NextHop{{Address: old.Address}})
+			continue
 		case d.isDeclared && (isUsed && protectsMail(old) || len(queued) > 0):
 			// The file has no way to force a removal. Rejecting it would hold up the
 			// new route, and the members may already have lost the old one's login.

@@ -80,6 +80,15 @@ func (s declaredSite) nextHop(address string) api.NextHop {
 	return hop
 }
 
+func (s declaredSite) queueOutgoingMail() {
+	s.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
+		Content:  mail.Content{ID: mail.ContentID{15: 1}, Size: 100, NotAfter: s.Now + 60_000},
+		Envelope: mail.Envelope{Recipients: []string{"ann@elsewhere.test"}, Relay: true},
+		Primary:  admintest.M1,
+		Holders:  []mail.MemberID{admintest.M1, admintest.M2, admintest.M3},
+	}})
+}
+
 func TestSettingsFileCanBeRolledBack(t *testing.T) {
 	for name, edit := range map[string]func(*api.Document){
 		"added parameter":    func(d *api.Document) { d.Parameters["failover-after"] = "1m" },
@@ -181,14 +190,21 @@ func TestSettingsFileAppliesOnceGuardedChangeIsForced(t *testing.T) {
 	s.mustApply(edit)
 }
 
+// A mistyped rate makes mail pile up, which must not prevent its own rollback.
+func TestSettingsFileRollsBackALimitWithQueuedMail(t *testing.T) {
+	s := newDeclaredSite(t)
+	s.mustApply(func(d *api.Document) { d.NextHops = []api.NextHop{{Address: "smtp://out:25", Rate: "30/1h"}} })
+	s.queueOutgoingMail()
+
+	s.mustApply(func(d *api.Document) { d.NextHops = nil })
+	if rate := s.nextHop("smtp://out:25").Rate; rate != "" {
+		t.Errorf("the rate is still %s", rate)
+	}
+}
+
 func TestSettingsFileReplacesSmartHostWithQueuedMail(t *testing.T) {
 	s := newDeclaredSite(t)
-	s.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
-		Content:  mail.Content{ID: mail.ContentID{15: 1}, Size: 100, NotAfter: s.Now + 60_000},
-		Envelope: mail.Envelope{Recipients: []string{"ann@elsewhere.test"}, Relay: true},
-		Primary:  admintest.M1,
-		Holders:  []mail.MemberID{admintest.M1, admintest.M2, admintest.M3},
-	}})
+	s.queueOutgoingMail()
 
 	s.mustApply(func(d *api.Document) { d.NextHops = nil })
 	if s.nextHop("smtp://out:25").Credential == "" {
@@ -209,12 +225,7 @@ func TestSettingsFileReplacesFallbackWithQueuedMail(t *testing.T) {
 		}
 	}
 	s.mustApply(withFallback("smtp://spare:25"))
-	s.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
-		Content:  mail.Content{ID: mail.ContentID{15: 1}, Size: 100, NotAfter: s.Now + 60_000},
-		Envelope: mail.Envelope{Recipients: []string{"ann@elsewhere.test"}, Relay: true},
-		Primary:  admintest.M1,
-		Holders:  []mail.MemberID{admintest.M1, admintest.M2, admintest.M3},
-	}})
+	s.queueOutgoingMail()
 
 	s.mustApply(func(d *api.Document) {
 		d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: "smtp://spare:25"}}
