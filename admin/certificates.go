@@ -63,7 +63,8 @@ func planCA(p *plan, req api.CARequest) error {
 				p.warnf("%s is still being removed, so it will receive the new CA's key; wipe its disk once it has left", m.Name)
 			default:
 				return api.Conflictf("%s is still being removed, and would receive the new CA's key; "+
-					"wait until it has disappeared from: mailraft boundary members", m.Name)
+					`wait until it has disappeared from "mailraft boundary members", or cancel the removal: %s`,
+					m.Name, phrase.ShellCommand("mailraft boundary undrain", m.Name))
 			}
 		}
 

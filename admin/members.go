@@ -219,7 +219,12 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 func (p *plan) warnKeysOnDisk(name string) {
 	p.warnf("%s's disk has the cluster's CA key; wipe it once the member has left and you've salvaged any mail that only it has. "+
 		`If you can't, run "mailraft boundary ca rotate" after it has left, and then "mailraft boundary ca finish"`, name)
-	if b, _ := p.view.Boundary(); len(b.JoinSecrets) > b.RevokedSecrets {
+
+	b, _ := p.view.Boundary()
+	if b.Rotation != nil {
+		p.warnf("%s may also have the new CA's key; if you can't wipe its disk, finish the current rotation, and then start another", name)
+	}
+	if len(b.JoinSecrets) > b.RevokedSecrets {
 		p.warnf("%s may also have the join secret; after the removal, run \"mailraft boundary revoke-secret\" "+
 			"and put a new one in cluster.join-secret-file on the other hosts", name)
 	}
