@@ -204,5 +204,6 @@ func (j *job) checkUIDBump(ctx context.Context) error {
 		return err
 	}
 	return errors.New("mail is replicated, but the active server has not bumped its UIDs, so mail clients may miss new mail; " +
+		"an interrupted bump continues at the user's next login; if this warning remains after that, " +
 		`look for "` + doveadm.Hook + `" in that server's Dovecot log and run "mailraft dovecot setup" there`)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/phrase"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/dovecot"
 	"mailraft/mailhost/replication"
@@ -191,7 +192,8 @@ func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminRes
 	// command must not write off the new name's mail.
 	owner := replication.ReadSummary(c.stateDir, req.User).AliasOf
 	if owner != "" && req.Action == replication.AcceptLoss {
-		return result, fmt.Errorf("mailbox %s is replicated as %s; to accept its loss, use that name", req.User, owner)
+		return result, fmt.Errorf("mailbox %s is replicated as %s and has no loss of its own; to see whether %[2]s is missing mail, run: %s",
+			req.User, owner, phrase.ShellCommand("mailraft dovecot quarantine", owner))
 	}
 
 	req.User = cmp.Or(owner, req.User)
