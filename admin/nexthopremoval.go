@@ -39,8 +39,8 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 		switch {
 		case !ok:
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
-		case d.isDeclared && isUsed && !protectsMail(old) && len(queued) > 0:
-			// Queued mail prevents the removal, but the defaults have the same effect.
+		case d.isDeclared && isUsed && old.IsLimited() && !protectsMail(old) && len(queued) > 0:
+			// The limit may be the reason for the queued mail that prevents its removal.
 			d.addNextHops([]api.NextHop{{Address: old.Address}})
 			continue
 		case d.isDeclared && (isUsed && protectsMail(old) || len(queued) > 0):

@@ -202,6 +202,21 @@ func TestSettingsFileRollsBackALimitWithQueuedMail(t *testing.T) {
 	}
 }
 
+// An entry with only an address would hide the settings shared by all MX domains.
+func TestSettingsFileDoesNotResetAnMXDomain(t *testing.T) {
+	s := newDeclaredSite(t)
+	declare := func(hops ...api.NextHop) func(*api.Document) {
+		return func(d *api.Document) { d.Domains[3].NextHop, d.NextHops = "mx:", hops }
+	}
+	s.mustApply(declare(api.NextHop{Address: "mx:elsewhere.test", IPVersion: 4}))
+	s.queueOutgoingMail()
+
+	s.mustApply(declare())
+	if s.nextHop("mx:elsewhere.test").IPVersion != 4 {
+		t.Error("the entry was reset while it had queued mail")
+	}
+}
+
 func TestSettingsFileReplacesSmartHostWithQueuedMail(t *testing.T) {
 	s := newDeclaredSite(t)
 	s.queueOutgoingMail()
