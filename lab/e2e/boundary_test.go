@@ -75,7 +75,7 @@ func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 	for k, v := range o.Params {
 		p[k] = v
 	}
-	o.Exe, o.Dir, o.Members, o.Domain, o.Params = cmp.Or(o.Exe, exe), t.TempDir(), cmp.Or(o.Members, 3), cmp.Or(o.Domain, "example.test"), p
+	o.Exe, o.Dir, o.Members, o.Domain, o.Params = cmp.Or(o.Exe, exe), cmp.Or(o.Dir, t.TempDir()), cmp.Or(o.Members, 3), cmp.Or(o.Domain, "example.test"), p
 	o.StartTimeout = cmp.Or(o.StartTimeout, scenarioTime)
 	b, err := loopback.Start(ctx, o)
 	if err != nil {

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/cmd/mailraft/loopback"
 	"mailraft/lab/browser"
 
 	"github.com/chromedp/chromedp"
@@ -164,6 +165,20 @@ func (v *visitor) checkPages(more ...string) {
 	v.checkWidth("", 1440)
 }
 
+// dirForPictures returns a directory with a readable name if -pictures is set,
+// because the console shows its path. Otherwise it returns "".
+func dirForPictures(t *testing.T) string {
+	if *pictures == "" {
+		return ""
+	}
+	dir := filepath.Join(os.TempDir(), "dev")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
+}
+
 // takePicture saves a screenshot if -pictures is set.
 func (v *visitor) takePicture(name string) {
 	v.t.Helper()
@@ -199,7 +214,7 @@ func (b *boundary) sendMail(count int) {
 // parallel with other tests, because the browser shows an error if a busy
 // machine delays a page by a few seconds.
 func TestConsole(t *testing.T) {
-	b := startBoundary(t, map[string]string{"failover-after": "3s"})
+	b := startWithOptions(t, loopback.Options{Dir: dirForPictures(t), Params: map[string]string{"failover-after": "3s"}})
 	v := b.visitConsole()
 	v.awaitText("#steps", "Send a test message")
 	v.checkPages()
