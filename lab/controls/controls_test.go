@@ -227,7 +227,7 @@ var formationControls = []control{
 	{build.Edit{File: "member/formation/survey.go", Old: "case r.ForbidsFormation:", New: "case false:"},
 		[]string{"TestFormationHazards"}, "unmounted disks lead to a second cluster despite forbid-formation"},
 	{build.Edit{File: "member/formation/survey.go", Old: "case a.report.Process != process:", New: "case false:"},
-		[]string{"TestFormationHazards"}, "a clone takes the original's place"},
+		[]string{"TestFormationHazards"}, "a clone founds a cluster in the original's place"},
 	{build.Edit{File: "member/formation/candidate.go", Old: "name != cfg.Name {", New: "false {"},
 		[]string{"TestFormationHazards"}, "every host founds a cluster"},
 	{build.Edit{File: "fsm/boundary.go", Old: "len(b.Voters) >= t.Params().MinVoters", New: "len(b.Voters) >= 2"},

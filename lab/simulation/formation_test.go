@@ -179,6 +179,9 @@ func TestFormationHazards(t *testing.T) {
 		"clone tries to join first": {
 			faults: []interruption{{step: "m2-m1.join.dial.1", kind: faultClone, victim: m2, length: 5 * time.Second, isSlow: true}},
 		},
+		"clone tries to found first": {
+			faults: []interruption{{step: "m1-m2.inquiry.close.2", kind: faultClone, victim: m1, length: 5 * time.Second, isSlow: true}},
+		},
 		"third host is late": {
 			faults: []interruption{{step: "m1.started.1", kind: faultCrash, victim: m3, length: long}},
 		},
