@@ -75,7 +75,11 @@ func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 	for k, v := range o.Params {
 		p[k] = v
 	}
-	o.Exe, o.Dir, o.Members, o.Domain, o.Params = cmp.Or(o.Exe, exe), cmp.Or(o.Dir, t.TempDir()), cmp.Or(o.Members, 3), cmp.Or(o.Domain, "example.test"), p
+	o.Params = p
+	o.Exe = cmp.Or(o.Exe, exe)
+	o.Dir = cmp.Or(o.Dir, t.TempDir())
+	o.Members = cmp.Or(o.Members, 3)
+	o.Domain = cmp.Or(o.Domain, "example.test")
 	o.StartTimeout = cmp.Or(o.StartTimeout, scenarioTime)
 	b, err := loopback.Start(ctx, o)
 	if err != nil {
