@@ -39,8 +39,8 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 		switch {
 		case !ok:
 			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
-		case d.isDeclared && isUsed && old.IsLimited() && !protectsMail(old) && len(queued) > 0:
-			// The limit may be the reason for the queued mail that prevents its removal.
+		case d.isDeclared && isUsed && canReset(old) && len(queued) > 0:
+			// The settings may be the reason for the queued mail that prevents their removal.
 			d.addNextHops([]api.NextHop{{Address: old.Address}})
 			continue
 		case d.isDeclared && (isUsed && protectsMail(old) || len(queued) > 0):
@@ -105,6 +105,13 @@ func usesSettings(address, key string, hops map[string]api.NextHop) bool {
 		return strings.HasPrefix(route, anyMX) && !hasSettings
 	}
 	return route == key || directory.NextHopKey(hop.Fallback) == key
+}
+
+// canReset reports whether it's safe to replace h with the defaults. An entry for
+// an MX domain would then hide the settings that all MX domains share.
+func canReset(h api.NextHop) bool {
+	domain, isMX := strings.CutPrefix(h.Key(), directory.MX+":")
+	return !protectsMail(h) && (!isMX || domain == "")
 }
 
 // protectsMail reports whether h has a login, or stricter TLS than the default.

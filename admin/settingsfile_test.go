@@ -190,15 +190,21 @@ func TestSettingsFileAppliesOnceGuardedChangeIsForced(t *testing.T) {
 	s.mustApply(edit)
 }
 
-// A mistyped rate makes mail pile up, which must not prevent its own rollback.
-func TestSettingsFileRollsBackALimitWithQueuedMail(t *testing.T) {
-	s := newDeclaredSite(t)
-	s.mustApply(func(d *api.Document) { d.NextHops = []api.NextHop{{Address: "smtp://out:25", Rate: "30/1h"}} })
-	s.queueOutgoingMail()
+// A wrong setting makes mail pile up, which must not prevent its own rollback.
+func TestSettingsFileRollsBackANextHopWithQueuedMail(t *testing.T) {
+	const address = "smtp://out:25"
+	for _, mistake := range []api.NextHop{
+		{Address: address, Rate: "30/1h"},
+		{Address: address, IPVersion: 6},
+	} {
+		s := newDeclaredSite(t)
+		s.mustApply(func(d *api.Document) { d.NextHops = []api.NextHop{mistake} })
+		s.queueOutgoingMail()
 
-	s.mustApply(func(d *api.Document) { d.NextHops = nil })
-	if rate := s.nextHop("smtp://out:25").Rate; rate != "" {
-		t.Errorf("the rate is still %s", rate)
+		s.mustApply(func(d *api.Document) { d.NextHops = nil })
+		if got := s.nextHop(address); got.Rate != "" || got.IPVersion != 0 {
+			t.Errorf("the settings are still %s", got.Settings())
+		}
 	}
 }
 
