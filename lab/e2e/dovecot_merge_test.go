@@ -44,11 +44,16 @@ func TestDovecotSyncDoesNotDuplicateMailThatArrivesDuringAMerge(t *testing.T) {
 			t.Logf("%d duplicates were removed", strings.Count(<-merged, "removing duplicate message"))
 
 			a.mustSync(b)
+			leftovers := 0
 			for _, subject := range copied {
 				if format == "maildir" && a.hasCopyWithNewGUID(subject) {
-					t.Logf("the copy of %s was renumbered, and its leftover has a new GUID", subject)
 					want = append(want, subject+" INBOX")
+					leftovers++
 				}
+			}
+			t.Logf("%d of %d copies also appear with a new GUID", leftovers, len(copied))
+			if leftovers > max(1, len(copied)/2) {
+				t.Error("that's too many to be the result of an occasional race")
 			}
 			a.expectVisible(want...)
 			b.expectVisible(want...)
