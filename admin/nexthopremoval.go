@@ -107,14 +107,16 @@ func usesSettings(address, key string, hops map[string]api.NextHop) bool {
 	return route == key || directory.NextHopKey(hop.Fallback) == key
 }
 
-// canReset reports whether it's safe to replace h with the defaults. An entry for
-// an MX domain would then hide the settings that all MX domains share.
+// canReset reports whether it's safe to replace h with the defaults. Mail held
+// by RetryRejected would bounce, and an entry for an MX domain would hide the
+// settings that all MX domains share.
 func canReset(h api.NextHop) bool {
 	domain, isMX := strings.CutPrefix(h.Key(), directory.MX+":")
-	return !protectsMail(h) && (!isMX || domain == "")
+	return !protectsMail(h) && !h.RetryRejected && (!isMX || domain == "")
 }
 
-// protectsMail reports whether h has a login, or stricter TLS than the default.
+// protectsMail reports whether h has a login, or settings that call for TLS.
 func protectsMail(h api.NextHop) bool {
-	return h.Credential != "" || h.CA != "" || h.Policy() > api.NextHop{Address: h.Address}.Policy()
+	isStricter := h.Policy() > api.NextHop{Address: h.Address}.Policy()
+	return h.Credential != "" || h.CA != "" || h.TLSName != "" || h.TLS >= directory.TLSRequired || isStricter
 }

@@ -208,6 +208,27 @@ func TestSettingsFileRollsBackANextHopWithQueuedMail(t *testing.T) {
 	}
 }
 
+// Without these settings, queued mail would bounce or fail its TLS handshake.
+func TestSettingsFileKeepsSettingsThatQueuedMailNeeds(t *testing.T) {
+	for _, hop := range []api.NextHop{
+		{Address: "smtp://out:25", RetryRejected: true},
+		{Address: "smtps://out:465", TLS: directory.TLSRequired},
+		{Address: "smtps://out:465", TLSName: "provider.test"},
+	} {
+		s := newDeclaredSite(t)
+		declare := func(hops ...api.NextHop) func(*api.Document) {
+			return func(d *api.Document) { d.Domains[3].NextHop, d.NextHops = hop.Address, hops }
+		}
+		s.mustApply(declare(hop))
+		s.queueOutgoingMail()
+
+		s.mustApply(declare())
+		if got := s.nextHop(hop.Address); got != hop {
+			t.Errorf("%s was changed to %s", hop.Settings(), got.Settings())
+		}
+	}
+}
+
 // An entry with only an address would hide the settings shared by all MX domains.
 func TestSettingsFileDoesNotResetAnMXDomain(t *testing.T) {
 	s := newDeclaredSite(t)
