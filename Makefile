@@ -328,7 +328,7 @@ lab:
 ##@ Packages and releases
 
 # Packages are built with the latest Go patch release, regardless of the installed version.
-PACKAGE_GO = go1.26.10
+PACKAGE_GO = go1.27.5
 RELEASE = $(shell sed -n 's/^const nextRelease = "\(.*\)"$$/\1/p' member/version.go)
 COMMIT_TIME = $(shell TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd)
 COMMIT_ID = $(shell git rev-parse HEAD | cut -c1-8)
@@ -339,7 +339,7 @@ packages: export VERSION ?= $(RELEASE)-dev.$(COMMIT_TIME).g$(COMMIT_ID)$(if $(sh
 packages: export BUILDFLAGS ?= -trimpath
 packages: export ARCHITECTURES ?= amd64 arm64
 packages: export FORMATS ?= deb rpm tar.gz image chart
-packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
+packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2
 
 ## Build packages, archives, images and the Helm chart in bin/packages. To build just one: ARCHITECTURES=amd64 FORMATS=deb.
 packages:

@@ -40,7 +40,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - name: Install the Debian archive keyring for building test hosts
         run: sudo apt-get update -q && sudo apt-get install -qy debian-archive-keyring
