@@ -214,8 +214,8 @@ func testRestarts(t *testing.T) {
 	checksum := regexp.MustCompile(`checksum/config: \w+`)
 	original := checksum.FindString(render(t, ""))
 	for values, restarts := range map[string]bool{
-		"replicas: 5":                                    false,
-		"forbidFormation: true":                          false,
+		"replicas: 5":           false,
+		"forbidFormation: true": false,
 		"settings: {parameters: {min-voters: '3'}}":      false,
 		"smarthost: {address: 'smtp://example.com:587'}": false,
 		"relayNetworks: [10.1.2.0/24]":                   true,

@@ -195,8 +195,8 @@ func FuzzParse(f *testing.F) {
 
 func TestForwardingIsNotDroppedSilently(t *testing.T) {
 	for file, isSkipped := range map[string]bool{
-		"mail,ForwardingAddress|a@x,x/Users/Bob Berg":        true,
-		"mail,forward|a,b":                                   true,
+		"mail,ForwardingAddress|a@x,x/Users/Bob Berg": true,
+		"mail,forward|a,b": true,
 		"mail,aliases,ExternalEmailAddress|a@x,a@y,SMTP:a@y": true,
 		"mail,RecipientType|a@x,MailUser":                    true,
 		"mail,DeliverToMailboxAndForward|a@x,True":           false,
