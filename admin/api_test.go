@@ -288,7 +288,7 @@ func TestChangeMessages(t *testing.T) {
 	}
 	state := func(id mail.ID) api.State { return get[api.OneMessage](t, c, "/v1/messages/"+id.String()).State }
 
-	if got := order("delete", query("state", "deferred"), api.MessageRequest{ChangeRequest: api.ChangeRequest{DryRun: true}}); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
+	if got := order("delete", query("state", "deferred"), api.MessageRequest{DryRun: true}); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
 		t.Errorf("dry run: %+v", got)
 	}
 	if got := order("retry", query("state", "deferred"), api.MessageRequest{}); got.Count != 1 || got.Index != b.Index || state(deferred) != api.StateReady {
@@ -301,7 +301,7 @@ func TestChangeMessages(t *testing.T) {
 	if got.Count != 1 || got.Items[1].Action != "skip" || !strings.HasPrefix(got.Items[1].Reason, "finished") {
 		t.Errorf("resume: %+v", got)
 	}
-	order("delete", nil, api.MessageRequest{IDs: []mail.ID{suspended}, ChangeRequest: api.ChangeRequest{By: "op", Reason: "spam"}})
+	order("delete", nil, api.MessageRequest{IDs: []mail.ID{suspended}, By: "op", Reason: "spam"})
 	m := get[api.OneMessage](t, c, "/v1/messages/"+suspended.String())
 	if r := m.Detail.Recipients[0]; r.State != "deleted" || r.Reply.Text != "deleted by op: spam" {
 		t.Errorf("deleted: %+v", r)
@@ -354,7 +354,7 @@ func TestParameters(t *testing.T) {
 	if value("shadow-resubmit-time-span") != "3h" || value("message-size-max") != "10MiB" || value("reject-message-on-shadow-failure") != "true" || got.Count == 0 {
 		t.Errorf("preset: %+v", got)
 	}
-	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"failover-after": "1m"}, ChangeRequest: api.ChangeRequest{DryRun: true}})
+	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"failover-after": "1m"}, DryRun: true})
 	if got.Items[0].From != "30s" || got.Items[0].To != "1m" || value("failover-after") != "30s" {
 		t.Errorf("dry run: %+v", got)
 	}
@@ -401,7 +401,7 @@ func TestDirectoryAndImport(t *testing.T) {
 		Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "db2", Aliases: []string{"a@example.test", "z@example.test"}}},
 		Groups:    []api.DocumentGroup{{Address: "all@example.test", Members: []string{"ann@example.test", "far@away.test"}}},
 	}
-	order := api.ImportRequest{Document: doc, Force: true, ChangeRequest: api.ChangeRequest{DryRun: true}}
+	order := api.ImportRequest{Document: doc, Force: true, DryRun: true}
 	if got := post[api.Change](t, c, "/v1/import", nil, order); got.Count != 8 || got.Index != 0 {
 		t.Errorf("dry run: %+v", got)
 	}
@@ -435,17 +435,17 @@ func TestDirectoryAndImport(t *testing.T) {
 	}
 	var inUse *api.Problem
 	domain := api.ObjectName{Kind: "domain", Name: "example.test"}
-	err := c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, Remove: []api.ObjectName{domain}}, new(any))
+	err := c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{DryRun: true, Remove: []api.ObjectName{domain}}, new(any))
 	if !errors.As(err, &inUse) || inUse.Status != 409 || !strings.Contains(inUse.Text, "ann@example.test") {
 		t.Errorf("removing a domain with a mailbox: got %v, want a conflict that names the mailbox", err)
 	}
 	all := []api.ObjectName{domain, {Kind: "group", Name: "all@example.test"}, {Kind: "mailbox", Name: "ann@example.test"}}
-	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, Remove: all}, new(any))
+	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{DryRun: true, Remove: all}, new(any))
 	if err != nil {
 		t.Errorf("removing a domain together with its addresses: %v", err)
 	}
 	added := []api.Mailbox{{Address: "new@example.test", Database: "DB1"}}
-	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, Remove: all, Mailboxes: added}, new(any))
+	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{DryRun: true, Remove: all, Mailboxes: added}, new(any))
 	if !errors.As(err, &inUse) || !strings.Contains(inUse.Text, "new@example.test") {
 		t.Errorf("removing a domain while a mailbox is added: got %v, want a conflict that names the mailbox", err)
 	}
@@ -626,7 +626,7 @@ func TestDryRunReturnsTheSameErrorAsTheChange(t *testing.T) {
 	b.AcceptSamples()
 	c := newClient(t, b)
 	remove := func(dry bool) string {
-		err := c.Post(t.Context(), "/v1/databases", nil, api.DatabaseRequest{ChangeRequest: api.ChangeRequest{DryRun: dry}, Op: "remove", Name: "DB1"}, new(api.Change))
+		err := c.Post(t.Context(), "/v1/databases", nil, api.DatabaseRequest{DryRun: dry, Op: "remove", Name: "DB1"}, new(api.Change))
 		if err == nil {
 			return ""
 		}

@@ -31,7 +31,7 @@ func TestCoverageAgreesWithADryRunOfEachActivation(t *testing.T) {
 			t.Fatalf("%s: %+v", when, list)
 		}
 		for _, m := range list.Items[0].Missing {
-			a := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: m.Copy, ChangeRequest: api.ChangeRequest{DryRun: true}})
+			a := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: m.Copy, DryRun: true})
 			if m.Start != a.Start || m.Deliveries != a.Plan.Sent || m.Bytes != a.Plan.Bytes {
 				t.Errorf("%s, copy %s: %d deliveries with %d bytes since %s; the dry run sends %d with %d bytes since %s",
 					when, m.Copy, m.Deliveries, m.Bytes, m.Start, a.Plan.Sent, a.Plan.Bytes, a.Start)

@@ -394,7 +394,7 @@ func TestAdviceToAddADomainKeepsItsUsers(t *testing.T) {
 
 func TestNewAddressOfACopyNeedsConfirmationForUnreplicatedMailboxes(t *testing.T) {
 	b, c := newPair(t)
-	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), RunState: api.RunState{SupportsSwitchover: true},
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), SupportsSwitchover: true,
 		Unreplicated: []api.Unreplicated{{Copy: "b", Count: 3}}})
 	moved := []api.Copy{{Name: "b", Addr: "lmtp://new.example.test:24"}}
 

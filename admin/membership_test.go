@@ -56,7 +56,7 @@ func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 			t.Errorf("confirmation %q: %v", consent, err)
 		}
 	}
-	ch, err := remove(api.MemberRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
+	ch, err := remove(api.MemberRequest{DryRun: true})
 	if err != nil || ch.Count != 4 || len(ch.Warnings) < 2 || lost() != 0 {
 		t.Errorf("dry run: %v, %+v", err, ch)
 	}

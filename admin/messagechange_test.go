@@ -211,8 +211,8 @@ func TestRedirectByQueueIDDoesNotMergeRecipientsOfDifferentPieces(t *testing.T) 
 	b.Report(id, outcomes...)
 
 	for isAll, want := range map[bool]int{false: 1, true: 2} {
-		req := api.MessageRequest{IDs: []mail.ID{id}, To: "heir@example.test", All: isAll}
-		req.DryRun = true
+		req := api.MessageRequest{IDs: []mail.ID{id}, To: "heir@example.test", All: isAll,
+			DryRun: true}
 		if change := post[api.Change](t, c, "/v1/messages/redirect", nil, req); change.Count != want {
 			t.Errorf("all=%t: redirected %d messages, want %d", isAll, change.Count, want)
 		}

@@ -339,8 +339,7 @@ func (g *generator) define(t reflect.Type) string {
 // addFields adds a struct's fields to properties, flattening embedded structs
 // as encoding/json does.
 func (g *generator) addFields(t reflect.Type, properties object) {
-	for i := range t.NumField() {
-		f := t.Field(i)
+	for f := range t.Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		switch {
 		case f.Anonymous && name == "":

@@ -28,7 +28,7 @@ func TestParametersThatRemoveMailImmediatelyNeedConfirmation(t *testing.T) {
 		}
 		client := clientOf(t, s)
 		set := func(value, consent string, dryRun bool) (change api.Change, err error) {
-			order := api.ParameterRequest{ChangeRequest: api.ChangeRequest{DryRun: dryRun}, Set: map[string]string{c.name: value}, Confirm: consent}
+			order := api.ParameterRequest{DryRun: dryRun, Set: map[string]string{c.name: value}, Confirm: consent}
 			err = client.Post(t.Context(), "/v1/parameters", nil, order, &change)
 			return change, err
 		}

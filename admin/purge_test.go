@@ -33,7 +33,7 @@ func TestPurgeNeedsConfirmationAndKeepsOtherMail(t *testing.T) {
 	if err := c.Post(t.Context(), path, bomber, api.PurgeRequest{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
 		t.Errorf("without confirmation: %v", err)
 	}
-	preview := post[api.Change](t, c, path, bomber, api.PurgeRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
+	preview := post[api.Change](t, c, path, bomber, api.PurgeRequest{DryRun: true})
 	if preview.Count != 1 || len(preview.Items) != 2 {
 		t.Errorf("got preview %+v", preview)
 	}

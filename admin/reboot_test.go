@@ -268,7 +268,7 @@ func TestEachEventRespectsStandbyRating(t *testing.T) {
 func TestRebootsInEitherOrderLeaveTheSiteAsItWas(t *testing.T) {
 	for _, order := range []string{"a", "b", "ab", "ba", "aa", "aba"} {
 		runOnSite(t, func(s *testSite) {
-			for _, copy := range strings.Split(order, "") {
+			for copy := range strings.SplitSeq(order, "") {
 				s.shutDown(copy)
 				s.boot(copy)
 			}

@@ -43,7 +43,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m2"}, []string{`kind=member name=m2 action=lead`}},
 		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m1"}, nil}, // already the leader
 		{"/v1/queues/suspend", api.QueueRequest{ChangeRequest: by, Keys: []mail.QueueKey{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
-		{"/v1/directory", api.DirectoryRequest{ChangeRequest: api.ChangeRequest{By: "root", DryRun: true}, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
+		{"/v1/directory", api.DirectoryRequest{By: "root", DryRun: true, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
 	} {
 		out.Reset()
 		post[any](t, c, tt.path, nil, tt.body)
@@ -92,7 +92,7 @@ func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
 	}
 	b.AfterEntry = func(*tables.View) { b.NoQuorum = true } // after the first step
 	c := clientOf(t, newServer(b))
-	order := api.MessageRequest{ChangeRequest: api.ChangeRequest{By: "root"}, To: "dan@example.test"}
+	order := api.MessageRequest{By: "root", To: "dan@example.test"}
 	err := c.Post(t.Context(), "/v1/messages/redirect", url.Values{"recipient": {"bob@example.test"}, "id": ids}, order, nil)
 	if err == nil {
 		t.Fatal("the change was completed without a quorum")

@@ -196,7 +196,7 @@ func TestActivationDryRunStartsAtEarliestException(t *testing.T) {
 	b.Pass(26 * time.Hour)
 	reportException(t, b, c, false)
 
-	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
+	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", DryRun: true})
 	if reply.DataThrough.Sub(reply.Start) != 25*time.Hour { // includes the slack
 		t.Errorf("got data-through time %v and request start %v, want them 25h apart", reply.DataThrough, reply.Start)
 	}
@@ -224,7 +224,7 @@ func TestManualReportCoversExceptionsOnlyIfRepeated(t *testing.T) {
 }
 
 func planActivationOfB(t *testing.T, c *api.Client) api.Activation {
-	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
+	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", DryRun: true})
 }
 
 func TestActivationWarnsOfADisabledAccountThatIsBehind(t *testing.T) {
@@ -249,7 +249,7 @@ func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) 
 	report.Exceptions = replicationOf(t, c).Exceptions
 	post[api.Change](t, c, reportPath, nil, report)
 
-	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
+	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostRequest{DryRun: true})
 	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be resubmitted: mailboxes that are behind") {
 		t.Errorf("got warnings: %s", warnings)
 	}

@@ -75,7 +75,7 @@ func TestRequests(t *testing.T) {
 	delivered, _, _, _ := b.AcceptSamples()
 	c := newClient(t, b)
 	made := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "db1", Start: at(admintest.Start),
-		ChangeRequest: api.ChangeRequest{By: "op", Reason: "T-1"}, CorrelationID: "x", Rate: 7, Unresponsive: "m3"})
+		By: "op", Reason: "T-1", CorrelationID: "x", Rate: 7, Unresponsive: "m3"})
 	if made.ID != "1" || made.Index != b.Index {
 		t.Fatalf("got new request %+v", made)
 	}
@@ -212,7 +212,7 @@ func TestActivate(t *testing.T) {
 		_ = c.Get(t.Context(), "/v1/databases/DB1/active", query("after", "1", "wait", "5m"), &a)
 		polled <- a
 	}()
-	tried := post[api.Activation](t, c, "/v1/databases/db1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
+	tried := post[api.Activation](t, c, "/v1/databases/db1/activate", nil, api.ActivateRequest{Copy: "b", DryRun: true})
 	if tried.Activation != 2 || tried.From != "a" || tried.FromActivation != 1 || tried.DataThrough != b.Now-60_000 || tried.Start != tried.DataThrough-3_600_000 || tried.Request != "" {
 		t.Errorf("dry run: %+v", tried)
 	}
@@ -232,7 +232,7 @@ func TestActivate(t *testing.T) {
 		t.Errorf("polled: %+v", got)
 	}
 	// Another activation before the first request has sent anything includes all of its mail.
-	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("0"), ChangeRequest: api.ChangeRequest{DryRun: true}})
+	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("0"), DryRun: true})
 	if again.Start != a.Start || again.Plan.Sent != 2 || !strings.HasSuffix(again.StartReason, "including mail still pending from an earlier activation") {
 		t.Errorf("taken over: %+v %+v", again, again.Plan)
 	}
@@ -243,7 +243,7 @@ func TestActivate(t *testing.T) {
 	second := ok
 	second.Recipient = 1
 	b.Report(m.ID, ok, second)
-	again = post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("1h"), ChangeRequest: api.ChangeRequest{DryRun: true}})
+	again = post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("1h"), DryRun: true})
 	if again.Plan.Sent != 2 || again.Plan.Matched != 4 {
 		t.Errorf("restored: %+v", again.Plan)
 	}
@@ -262,7 +262,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 	b.Pass(72 * time.Hour)
 	held := b.Now.Add(-48 * time.Hour)
 	c := newClient(t, b)
-	o := api.CreateResubmitRequest{Database: "DB1", Start: at(admintest.Start + 60_000), ChangeRequest: api.ChangeRequest{DryRun: true}}
+	o := api.CreateResubmitRequest{Database: "DB1", Start: at(admintest.Start + 60_000), DryRun: true}
 	want := []api.RequestGap{{Start: admintest.Start + 60_000, End: held}}
 	p := post[api.AddedRequest](t, c, "/v1/requests", nil, o)
 	if !slices.Equal(p.Plan.Gaps, want) || p.ID != "" || p.Plan.Partial {

@@ -133,7 +133,7 @@ func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 }
 
 func TestNoImmediateRemovalWhileAnotherMemberIsMissingMail(t *testing.T) {
-	complete := api.MemberReport{MemberStatus: api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}}
+	complete := api.MemberReport{Leader: admintest.M1, LeaseLeft: 8_000}
 	fetching, counting, refusing := complete, complete, complete
 	fetching.Refill.Missing, counting.Refill.Counting, refusing.Refusal = 1, true, &api.Check{Name: api.CheckDisk}
 	checking, unreadable := complete, complete

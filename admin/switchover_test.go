@@ -26,7 +26,7 @@ func newPair(t *testing.T) (*admintest.Boundary, *api.Client) {
 	addCopy(b, tables.Copy{Name: "b"})
 	b.SetHealth("DB1", "a", true)
 	b.SetHealth("DB1", "b", true)
-	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), RunState: api.RunState{SupportsSwitchover: true}})
+	post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), SupportsSwitchover: true})
 	return b, c
 }
 
@@ -44,7 +44,7 @@ func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan
 	go func() { result <- c.Post(t.Context(), path, nil, order, new(any)) }()
 	for rolesOf(t, c).Switchover == 0 {
 		if deadline := rolesOf(t, c).CatchUp; deadline != 0 {
-			post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: api.RunState{SupportsSwitchover: true, CatchUp: deadline}})
+			post[api.Change](t, c, reportPath, nil, api.CopyReport{SupportsSwitchover: true, CatchUp: deadline})
 		}
 		select {
 		case err := <-result:
@@ -312,12 +312,12 @@ func TestUnseededCopyIsOnlyActivatedByForce(t *testing.T) {
 		// Either condition rules out a final sync: a dead active copy, or a
 		// service that doesn't support switchovers.
 		b, c := newPair(t)
-		post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: api.RunState{Damage: api.Emptied, SupportsSwitchover: isActiveDead}})
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{Damage: api.Emptied, SupportsSwitchover: isActiveDead})
 		b.SetHealth("DB1", "a", !isActiveDead)
 
 		const path = "/v1/databases/DB1/activate"
 		for _, force := range []bool{false, true} {
-			dryRun := api.ActivateRequest{Copy: "b", Force: force, ChangeRequest: api.ChangeRequest{DryRun: true}}
+			dryRun := api.ActivateRequest{Copy: "b", Force: force, DryRun: true}
 			warnings := post[api.Activation](t, c, path, nil, dryRun).Warnings
 			if asksForForce := strings.Contains(strings.Join(warnings, "\n"), "--copy b --force"); asksForForce == force {
 				t.Errorf("dry run with force=%v: got warnings %q", force, warnings)
@@ -337,7 +337,7 @@ func TestStandalonePairReportsSilentReplication(t *testing.T) {
 	for isService, want := range map[bool]string{true: "degraded", false: "healthy"} { // a periodic job may run hours apart
 		b, c := newPair(t)
 		b.Pass(time.Second)
-		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), RunState: api.RunState{SupportsSwitchover: isService}})
+		post[api.Change](t, c, reportPath, nil, api.CopyReport{DataThrough: at(b.Now), SupportsSwitchover: isService})
 		for _, want := range []string{"healthy", want} {
 			b.Pass(6 * time.Minute)
 			b.SetHealth("DB1", "a", true)

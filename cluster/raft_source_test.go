@@ -30,7 +30,7 @@ func TestRaftUsesTheLogAsBefore(t *testing.T) {
 		t.Fatal(err)
 	}
 	var now []string
-	for _, path := range strings.Fields(string(out)) {
+	for path := range strings.FieldsSeq(string(out)) {
 		now = append(now, hashFunctions(t, path)...)
 	}
 	slices.Sort(now)

@@ -117,8 +117,7 @@ func TestFailureIsReportedWhenThePeerRespondsAgain(t *testing.T) {
 					req := &raft.AppendEntriesRequest{Term: 4, PrevLogEntry: 6, PrevLogTerm: 4, Entries: []*raft.Log{{Index: 7, Term: 4}}}
 					result <- w.AppendEntries("b", "b", req, &raft.AppendEntriesResponse{})
 				}()
-				time.Sleep(time.Hour)
-				synctest.Wait()
+				synctest.Sleep(time.Hour)
 				if len(result) > 0 {
 					t.Fatal("the failure was reported too early:", <-result)
 				}
@@ -201,7 +200,7 @@ func (s *recordingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddre
 // earlier leader. It must not treat those as committed.
 func TestCommitIndexIsLimitedToSentEntries(t *testing.T) {
 	_, inmem := raft.NewInmemTransport("")
-	s := &recordingTransport{respondingTransport: respondingTransport{InmemTransport: inmem, term: 5}}
+	s := &recordingTransport{InmemTransport: inmem, term: 5}
 	w := newGuardedTransport(s, &manualClock{}, serving, allWritten)
 	for _, c := range []struct {
 		prev, commit, want uint64

@@ -94,7 +94,7 @@ func (d *Deliverer) recordBounces(j *Job, results []RecipientResult, now mail.Ti
 
 		h := d.bounces[name]
 		if h == nil {
-			h = &bounceHistory{BounceRun: BounceRun{Database: name, Since: now}}
+			h = &bounceHistory{Database: name, Since: now}
 			d.bounces[name] = h
 		}
 		h.Reply = mail.CleanText(res.Reply.String(), maxReplyText)

@@ -69,8 +69,7 @@ func (w *world) config() Config {
 
 // advance moves virtual time forward by d, then waits until all goroutines are idle.
 func advance(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func now() mail.Time { return mail.At(time.Now()) }

@@ -367,7 +367,7 @@ func (d *distantTransport) RoundTrip(*http.Request) (*http.Response, error) {
 func TestConcurrentSessionsShareAHealthCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		transport := new(distantTransport)
-		m := &member{Member: Member{HTTP: "127.0.0.1:1"}, httpClient: &http.Client{Transport: transport}}
+		m := &member{HTTP: "127.0.0.1:1", httpClient: &http.Client{Transport: transport}}
 
 		const bursts = 2
 		for range bursts {

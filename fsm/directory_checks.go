@@ -210,10 +210,8 @@ func wouldStrandMail(
 // member and queue, regardless of queue length.
 func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 	for _, m := range t.Settings().Members {
-		for _, queue := range t.QueuedDestinations(m.ID) {
-			if match(queue) {
-				return true
-			}
+		if slices.ContainsFunc(t.QueuedDestinations(m.ID), match) {
+			return true
 		}
 	}
 	return false

@@ -57,7 +57,7 @@ const (
 // now.
 func (f *FSM) startHash(index uint64, at mail.Time) {
 	h := &f.hashes
-	s := &StateHash{Done: make(chan struct{}), MarkHash: MarkHash{Index: index, At: at}}
+	s := &StateHash{Done: make(chan struct{}), Index: index, At: at}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.recent = append(h.recent, s)

@@ -90,8 +90,7 @@ func workDir(c *cli.Context, prefix string) (string, error) {
 // exit with the same status. It has no message, because the child has already
 // printed one. Other errors are returned unchanged.
 func propagateExit(err error) error {
-	var e *exec.ExitError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*exec.ExitError](err); ok {
 		return cli.Exit("", e.ExitCode())
 	}
 	return err

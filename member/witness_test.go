@@ -109,7 +109,7 @@ func TestFullWitness(t *testing.T) {
 	h.awaitAllContent(1, 3)
 	m1, client := h.members[0], api.NewClient(h.configs[0].Socket)
 	drain := func() error {
-		return client.Post(h.ctx, "/v1/members/m2/drain", nil, api.MemberRequest{ChangeRequest: api.ChangeRequest{DryRun: true}}, new(api.Change))
+		return client.Post(h.ctx, "/v1/members/m2/drain", nil, api.MemberRequest{DryRun: true}, new(api.Change))
 	}
 	h.until("the drain is refused", func() bool { err := drain(); return err != nil && strings.Contains(err.Error(), "fewer than the two") })
 

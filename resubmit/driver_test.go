@@ -54,7 +54,7 @@ func newTestRequests() *testRequests {
 func (r *testRequests) add(id uint64, left int, change ...func(*testRequest)) *testRequest {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q := &testRequest{Request: Request{ID: id, Ready: true}, left: left}
+	q := &testRequest{ID: id, Ready: true, left: left}
 	for _, c := range change {
 		c(q)
 	}
@@ -188,8 +188,7 @@ func (r *testRequests) checkSuspends(t *testing.T, want ...string) {
 
 // sleep advances virtual time by d and waits for all other goroutines to block.
 func sleep(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 // checkNear fails the test unless n is within 5% of want, plus an allowance of burst.

@@ -114,8 +114,7 @@ func TestHostileSessions(t *testing.T) {
 			h.pending, h.again, h.every = kinds[i%len(kinds)].pending, kinds[i%len(kinds)].again, kinds[i%len(kinds)].every
 			l.conns <- h
 		}
-		time.Sleep(2 * time.Minute)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Minute)
 		if n := s.Counts().Open; n != sessions {
 			t.Errorf("%d sessions are open", n)
 		}
@@ -124,8 +123,7 @@ func TestHostileSessions(t *testing.T) {
 		if took > 48<<10 { // a quarter of them have a 64 KiB message buffer
 			t.Errorf("a session uses %d bytes on average", took)
 		}
-		time.Sleep(2 * time.Hour)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Hour)
 		if n := s.Counts().Open; n != 0 {
 			t.Errorf("%d sessions are still open", n)
 		}

@@ -13,7 +13,7 @@ func TestDatabaseState(t *testing.T) {
 	} {
 		d := Database{Active: "0"}
 		for i := range copies {
-			d.Copies = append(d.Copies, DatabaseCopy{Copy: Copy{Name: strconv.Itoa(i)}, Health: health[copies[i]]})
+			d.Copies = append(d.Copies, DatabaseCopy{Name: strconv.Itoa(i), Health: health[copies[i]]})
 		}
 		if got := d.State(); got != want {
 			t.Errorf("%q: %s, want %s", copies, got, want)

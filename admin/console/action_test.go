@@ -139,9 +139,9 @@ func TestEveryActionShowsTheMembersWarnings(t *testing.T) {
 
 func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
 	c := startConsole(t)
-	plan := api.Plan{Partial: true, Waiting: []api.RequestWait{{Member: "m3", Count: 2}}}
-	plan.Gaps = []api.RequestGap{{Start: now - 1000, End: now}}
-	plan.Skipped = []api.SkipCount{{Reason: api.SkipRemoved, Count: 3}}
+	plan := api.Plan{Partial: true, Waiting: []api.RequestWait{{Member: "m3", Count: 2}},
+		Gaps:    []api.RequestGap{{Start: now - 1000, End: now}},
+		Skipped: []api.SkipCount{{Reason: api.SkipRemoved, Count: 3}}}
 	c.member.set("POST /v1/databases/DB1/activate", api.Activation{Start: now - 1000, Plan: &plan})
 
 	_, page := c.get(c.base + "/databases/DB1/activate?copy=b")

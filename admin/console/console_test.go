@@ -79,7 +79,7 @@ const now = mail.Time(1_800_000_000_000)
 // newStatus returns a healthy cluster's status.
 func newStatus() api.Status {
 	yes := api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: "All is well.", Since: now.Add(-1e12)}
-	st := api.Status{AsOf: api.AsOf{Index: 9, Time: now}, Health: "healthy", Headline: api.Headline{Value: api.ValueOK, Text: "Mail flows."},
+	st := api.Status{Index: 9, Time: now, Health: "healthy", Headline: api.Headline{Value: api.ValueOK, Text: "Mail flows."},
 		Answers: api.Answers{Accepted: yes, Delivered: yes, Protected: yes}, Boundary: api.BoundaryInfo{Name: "example", Opened: true, Voters: 3, VotersUp: 3, Tolerance: 1},
 		Member: api.MemberStatus{ID: 1, Name: "m1", Leader: 1}, Queue: api.QueueTotals{Messages: 3, Deferred: 1, Oldest: now - 60_000}}
 	for i, name := range []string{"m1", "m2", "m3"} {
@@ -111,8 +111,8 @@ func newMessage() api.Message {
 func newFakeMember() *fakeMember {
 	m := newMessage()
 	hours := []api.CoverageHour{{Hour: now - 7_200_000, Deliveries: 10, Bytes: 1 << 20}, {Hour: now - 3_600_000, Deliveries: 20, Bytes: 2 << 20}}
-	queue := api.Queue{QueueGroup: api.QueueGroup{Name: "db/DB1", Messages: 3, Recipients: 3, Deferred: 3, LastError: "452 4.2.2 mailbox full"}}
-	request := api.Request{ID: "8", State: "running", RequestFilter: api.RequestFilter{Database: "DB1", End: now}, RequestCounts: api.RequestCounts{RequestTotal: api.RequestTotal{Matched: 10, Sent: 5, Delivered: 2}}}
+	queue := api.Queue{Name: "db/DB1", Messages: 3, Recipients: 3, Deferred: 3, LastError: "452 4.2.2 mailbox full"}
+	request := api.Request{ID: "8", State: "running", Database: "DB1", End: now, Matched: 10, Sent: 5, Delivered: 2}
 	return &fakeMember{asked: map[string]int{}, replies: map[string]any{
 		"GET /v1/status":                      newStatus(),
 		"GET /v1/events":                      api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Time: now - 600_000, Kind: "member-down", Text: "Member m3 stopped responding"}, {Time: now - 700_000, Object: "database", Name: "DB1", Text: "DB1 was activated on copy a"}}},

@@ -386,8 +386,7 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 
 	// Canceling can also dismiss a warning and let unrestored mail expire.
 	path := "/v1/requests/" + string(op)
-	req := api.UpdateResubmitRequest{IDs: []string{id}, Confirm: r.PostFormValue("confirm")}
-	req.DryRun = true
+	req := api.UpdateResubmitRequest{IDs: []string{id}, Confirm: r.PostFormValue("confirm"), DryRun: true}
 	planned, err := send[api.Change](r, path, req)
 	if err != nil {
 		return nil, err

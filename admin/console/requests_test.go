@@ -8,8 +8,8 @@ import (
 )
 
 func TestRequestPageCountsDeliveriesSkippedByShadowRequests(t *testing.T) {
-	request := api.OneRequest{Request: api.Request{ID: "8", State: "running"}, Shadows: make([]api.Request, 1)}
-	request.Skipped = []api.SkipCount{{Reason: api.SkipRemoved, Count: 1}}
+	request := api.OneRequest{ID: "8", State: "running", Shadows: make([]api.Request, 1),
+		Skipped: []api.SkipCount{{Reason: api.SkipRemoved, Count: 1}}}
 	request.Shadows[0].Skipped = []api.SkipCount{{Reason: api.SkipMoved, Count: 2}, {Reason: api.SkipAlreadySent, Count: 4}}
 	c := startConsole(t)
 	c.member.set("GET /v1/requests/8", request)
@@ -20,10 +20,10 @@ func TestRequestPageCountsDeliveriesSkippedByShadowRequests(t *testing.T) {
 }
 
 func TestProgressIncludesFinishedShadowRequests(t *testing.T) {
-	parent := api.Request{ID: "8", State: api.RequestRunning, Children: []string{"9"}}
-	parent.Sent = 2
-	shadow := api.Request{ID: "9", State: api.RequestCompleted, Parent: "8", Ended: now}
-	shadow.Sent = 40
+	parent := api.Request{ID: "8", State: api.RequestRunning, Children: []string{"9"},
+		Sent: 2}
+	shadow := api.Request{ID: "9", State: api.RequestCompleted, Parent: "8", Ended: now,
+		Sent: 40}
 	st := newStatus()
 	st.Requests.Items = []api.Request{parent}
 

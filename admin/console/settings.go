@@ -96,9 +96,9 @@ func (r *pageRequest) planSetting() (*action, error) {
 	}
 
 	req := api.ParameterRequest{
-		ChangeRequest: api.ChangeRequest{DryRun: true},
-		Set:           map[string]string{p.Name: value},
-		Confirm:       r.PostFormValue("confirm"),
+		DryRun:  true,
+		Set:     map[string]string{p.Name: value},
+		Confirm: r.PostFormValue("confirm"),
 	}
 	planned, err := send[api.Change](r, "/v1/parameters", req)
 	if err != nil {

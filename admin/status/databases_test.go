@@ -16,7 +16,7 @@ func TestAdviseOtherCopy(t *testing.T) {
 		{replication: &api.Replication{MayBeEmpty: true}},
 		{replication: &api.Replication{Unseeded: true}},
 	} {
-		passive := api.DatabaseCopy{Copy: api.Copy{Name: "b"}, Health: &api.CopyHealth{Healthy: true}, Replication: tt.replication}
+		passive := api.DatabaseCopy{Name: "b", Health: &api.CopyHealth{Healthy: true}, Replication: tt.replication}
 		d := &api.Database{Name: "DB1", Active: "a", Copies: []api.DatabaseCopy{passive}}
 		if got := len(adviseOtherCopy(d)) > 0; got != tt.want {
 			t.Errorf("%+v: activation suggested: %t, want %t", tt.replication, got, tt.want)

@@ -11,7 +11,6 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
-	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
@@ -185,7 +184,7 @@ func TestDeadMemberThatWasReplacedIsReported(t *testing.T) {
 			Members:    []api.MemberInfo{{Name: "m1", State: "up", Role: api.RoleLeader}, {ID: admintest.M2, Name: "m2", State: "down", Role: api.RoleVoter}},
 			Member:     api.MemberStatus{Leader: admintest.M1},
 			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
-		evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+		evaluate(&st, facts{MinVoters: 3})
 		remove := func(a api.Action) bool { return a.Command == "mailraft boundary remove m2" }
 		if slices.ContainsFunc(st.Actions, remove) != c.want {
 			t.Errorf("%d voters are up: %+v", c.up, st.Actions)
@@ -201,7 +200,7 @@ func TestSingleVoterIsReportedAsUnprotected(t *testing.T) {
 		st := api.Status{Boundary: api.BoundaryInfo{Opened: true, Protected: true, Voters: c.voters, VotersUp: c.voters, Tolerance: (c.voters - 1) / 2},
 			Member:     api.MemberStatus{Leader: admintest.M1},
 			LeaderView: api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{}}}}
-		evaluate(&st, facts{Params: params.Params{MinVoters: c.min}})
+		evaluate(&st, facts{MinVoters: c.min})
 		if text := strings.Join(st.Reasons, "; "); (c.want == "") != (st.Health == "healthy") || !strings.Contains(text, c.want) {
 			t.Errorf("%d voters of %d: %s, %s", c.voters, c.min, st.Health, text)
 		}
@@ -250,7 +249,7 @@ func TestDatabaseEvaluation(t *testing.T) {
 // Only part of a very long queue is counted.
 func TestTruncatedQueueCountIsReportedAsLowerBound(t *testing.T) {
 	st := api.Status{Queue: api.QueueTotals{Truncated: true}, Databases: []api.Database{{Name: "DB1"}, {Name: "DB2"}}}
-	j := evaluator{facts: facts{queuedByDatabase: map[string]int{"DB1": maxQueueScan}}, Status: &st}
+	j := evaluator{queuedByDatabase: map[string]int{"DB1": maxQueueScan}, Status: &st}
 	st.Queue.Messages = maxQueueScan
 	if got, want := j.describeDelivered(), "At least 50,000 messages are in the queue."; got != want {
 		t.Errorf("%q, want %q", got, want)

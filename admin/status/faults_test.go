@@ -9,7 +9,6 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
-	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -130,7 +129,7 @@ func TestEachProblemHasFix(t *testing.T) {
 
 func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	st := api.Status{Boundary: api.BoundaryInfo{Voters: 1, VotersUp: 0}, Checks: []api.Check{{Name: "quorum"}}}
-	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	evaluate(&st, facts{MinVoters: 3})
 	if want := (api.Headline{Value: api.ValueNone, Text: "This cluster is being set up: 1 of 3 members has joined."}); st.Headline != want {
 		t.Errorf("headline %+v, want %+v", st.Headline, want)
 	}
@@ -147,21 +146,21 @@ func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 // A member whose cluster port is blocked can join, but never gets the state.
 func TestBlockedClusterPortIsDiagnosed(t *testing.T) {
 	st := api.Status{Member: api.MemberStatus{Name: "m4"}, Checks: []api.Check{{Name: "quorum"}}}
-	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	evaluate(&st, facts{MinVoters: 3})
 	if !strings.Contains(st.Headline.Text, "firewall") || len(st.Reasons) != 1 {
 		t.Errorf("on the new member, got %q and %q", st.Headline.Text, st.Reasons)
 	}
 
 	st = api.Status{Member: api.MemberStatus{Name: "m4", Leader: 1}, Checks: []api.Check{{Name: "quorum"}}}
 	st.Boundary.Protected = true // the default
-	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	evaluate(&st, facts{MinVoters: 3})
 	if !strings.Contains(st.Headline.Text, "still receiving") {
 		t.Errorf("on a new member that the leader has reached, got %q", st.Headline.Text)
 	}
 
 	m4 := api.MemberInfo{ID: 4, Name: "m4", Address: "192.0.2.4:8025", Role: api.RoleNonVoter, UnreachableFor: 60_000}
 	st = api.Status{Boundary: api.BoundaryInfo{Voters: 1}, Members: []api.MemberInfo{m4}}
-	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
+	evaluate(&st, facts{MinVoters: 3})
 	mentionsFirewall := func(a api.Action) bool {
 		return strings.Contains(a.Effect, "firewall allows connections to "+m4.Address)
 	}

@@ -67,7 +67,7 @@ func TestMissingBounceRouteIsReported(t *testing.T) {
 	if st := currentStatus(t, b); !strings.Contains(fmt.Sprint(st.Warnings), "directory domain add '*'") {
 		t.Errorf("the advice is not to add a default route: %q", st.Warnings)
 	}
-	e := evaluator{Status: &api.Status{Databases: make([]api.Database, 1)}, facts: facts{hasDefaultRoute: true}}
+	e := evaluator{Status: &api.Status{Databases: make([]api.Database, 1)}, hasDefaultRoute: true}
 	if got := e.bounceRouteWarnings(); !strings.Contains(fmt.Sprint(got), "notification-next-hop") {
 		t.Errorf("the advice would replace the default route: %q", got)
 	}

@@ -18,7 +18,7 @@ type byMember = map[mail.MemberID]api.MemberReport
 
 // working returns the report of a member that has a leader and is accepting mail.
 func working(leader mail.MemberID) api.MemberReport {
-	return api.MemberReport{MemberStatus: api.MemberStatus{Leader: leader, LeaseLeft: 8_000, Uptime: 600_000}}
+	return api.MemberReport{Leader: leader, LeaseLeft: 8_000, Uptime: 600_000}
 }
 
 const askOthers = "m1 is not accepting mail because it cannot reach the leader. The other members have a leader; check their status to see whether mail is flowing."
@@ -110,14 +110,14 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 
 func TestExpiringPeersAreReported(t *testing.T) {
 	now := admintest.Start.Add(2 * pki.ClientLifetime)
-	j := evaluator{Status: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
-	j.apiClients = []tables.Peer{
-		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLifetime * 2 / 3)},
-		{Name: "used", Joined: now.Add(-pki.ClientLifetime + certWarnPeriod), Role: tables.RoleClient},
-		{Name: "unused", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMonitor},
-		{Name: "mbx1", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMailbox},
-		{Name: "old", Joined: now.Add(-pki.ClientLifetime - time.Hour), Role: tables.RoleReader},
-	}
+	j := evaluator{Status: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now,
+		apiClients: []tables.Peer{
+			{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLifetime * 2 / 3)},
+			{Name: "used", Joined: now.Add(-pki.ClientLifetime + certWarnPeriod), Role: tables.RoleClient},
+			{Name: "unused", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMonitor},
+			{Name: "mbx1", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMailbox},
+			{Name: "old", Joined: now.Add(-pki.ClientLifetime - time.Hour), Role: tables.RoleReader},
+		}}
 	j.evaluateBoundary()
 	var got []string
 	for _, p := range j.problems {

@@ -46,8 +46,7 @@ func TestBothSidesNoticeASilentPeer(t *testing.T) {
 		default:
 		}
 		unplugged.Store(true)
-		time.Sleep((maxSilentTicks + 2) * tickInterval)
-		synctest.Wait()
+		synctest.Sleep((maxSilentTicks + 2) * tickInterval)
 		select {
 		case err := <-failed:
 			if !errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, errSilent) && !errors.Is(err, io.EOF) {

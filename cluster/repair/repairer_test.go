@@ -41,7 +41,7 @@ func newDisk(t *testing.T, messages int, change ...func(n int, m *tables.Message
 	d := disk{t, vfs.NewMem()}
 	db := d.openState()
 	b := db.NewBatch()
-	tx := &tables.Tx{Tables: tables.Tables{Reader: b, Fatal: d.fatal}, Batch: b, Log: hclog.NewNullLogger()}
+	tx := &tables.Tx{Reader: b, Fatal: d.fatal, Batch: b, Log: hclog.NewNullLogger()}
 	tx.PutMember(tables.Member{ID: self, Name: "m1", Up: true})
 	for n := range messages {
 		tx.At, tx.MessagesCreated = tables.Applied{Index: uint64(n + 1), Term: 1, Time: mail.Time(n + 1)}, 0

@@ -206,7 +206,7 @@ func TestPeerWithHangingDiskIsDisconnected(t *testing.T) {
 }
 
 func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
-	r := &Replica{Config: Config{Limits: Limits{MaxQueueBytes: 4 * smallSize, MaxUploadQueueBytes: 1 << 30}}}
+	r := &Replica{MaxQueueBytes: 4 * smallSize, MaxUploadQueueBytes: 1 << 30}
 	s := &session{link: &peerLink{replica: r}, queued: make(chan struct{}, 1)}
 	to := &target{wake: make(chan struct{}, 1)}
 	b := newSmallBuffer()

@@ -270,8 +270,7 @@ func TestNumberOfPullsIsLimited(t *testing.T) {
 		if n := tc.idleConns(); n != 3 {
 			t.Errorf("got %d idle connections, want 3", n)
 		}
-		time.Sleep(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		if n := tc.idleConns(); n != 0 {
 			t.Errorf("%d connections are still open after a minute", n)
 		}

@@ -195,7 +195,7 @@ func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) 
 						return witnessConn{c}, nil
 					}
 					unread, _ := net.Pipe()
-					return &stoppedConn{freezingConn: freezingConn{Conn: c, frozen: frozen}, unread: unread}, nil
+					return &stoppedConn{Conn: c, frozen: frozen, unread: unread}, nil
 				}, anyTwo, Witness)
 				id := newID()
 				u, err := tc.replicas[0].Begin(id)

@@ -33,7 +33,7 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 	for i, d := range disks {
 		others := append(append([]Peer{}, peers[:i]...), peers[i+1:]...)
 		r := newReplica(Config{Self: peers[i].ID, Disk: d, Peers: func() []Peer { return others },
-			Limits: Limits{MinBackoff: time.Millisecond, MaxBackoff: 20 * time.Millisecond},
+			MinBackoff: time.Millisecond, MaxBackoff: 20 * time.Millisecond,
 			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 				c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 				if err != nil || wrap == nil {

@@ -74,8 +74,8 @@ func TestHeartbeatsDoNotUseFastPath(t *testing.T) {
 		rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 	})
 	heartbeat := &raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("2"), Addr: []byte(two.LocalAddr())},
-		Term:      7,
+		ProtocolVersion: 3, ID: []byte("2"), Addr: []byte(two.LocalAddr()),
+		Term: 7,
 	}
 	var resp raft.AppendEntriesResponse
 	done := make(chan error, 1)
@@ -102,7 +102,7 @@ func TestHeartbeatsDoNotUseFastPath(t *testing.T) {
 func TestTransferDoesNotWaitForAFrozenPeer(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := newTransport(t, b, 1), newTransport(t, b, 2)
-	req := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("2"), Addr: []byte(two.LocalAddr())}}
+	req := &raft.TimeoutNowRequest{ProtocolVersion: 3, ID: []byte("2"), Addr: []byte(two.LocalAddr())}
 	done := make(chan error, 1)
 	transfer := func() { done <- two.TimeoutNow("1", one.LocalAddr(), req, new(raft.TimeoutNowResponse)) }
 

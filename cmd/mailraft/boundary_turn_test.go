@@ -20,7 +20,7 @@ import (
 // statusOf returns the status reported by member id of a three-member cluster.
 // The members in missing aren't accepting mail.
 func statusOf(id mail.MemberID, missing ...mail.MemberID) api.Status {
-	st := api.Status{AsOf: api.AsOf{Time: mail.At(time.Now())}, Member: api.MemberStatus{ID: id, Leader: 1}}
+	st := api.Status{Time: mail.At(time.Now()), Member: api.MemberStatus{ID: id, Leader: 1}}
 	for _, other := range []mail.MemberID{3, 1, 2} {
 		m := api.MemberInfo{ID: other, State: "up", Role: api.RoleVoter, Refill: &api.Refill{}}
 		if slices.Contains(missing, other) {

@@ -238,11 +238,11 @@ func domainKind() objectKind[api.Domain] {
 // routes of other senders.
 func editSenderRoutes(d *api.Domain, values []string) error {
 	for _, value := range values {
-		i := strings.LastIndexByte(value, '=') // an address may contain one too
-		if i < 0 {
+		sender, nextHop, ok := strings.CutLast(value, "=") // an address may contain one too
+		if !ok {
 			return usageError("--sender-route: %q is not SENDER=URL, such as @news.example.org=smtp://smarthost:587#news", value)
 		}
-		route := api.SenderRoute{Sender: directory.SenderKey(value[:i]), NextHop: value[i+1:]}
+		route := api.SenderRoute{Sender: directory.SenderKey(sender), NextHop: nextHop}
 
 		d.SenderRoutes = slices.DeleteFunc(d.SenderRoutes, func(r api.SenderRoute) bool { return r.Sender == route.Sender })
 		if route.NextHop != "" {

@@ -57,8 +57,7 @@ func TestRejectedMailIsDeferredIfRecipientWasKnown(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		s.set(func() { s.replies["anna@asked.example"] = "550 5.1.1 unknown" })
 		a := newAttempt(toMailboxes, "anna@asked.example", "stranger@asked.example", "x@listed.example")
 		s.set(func() { s.replies["x@listed.example"] = "550 5.1.1 unknown" })

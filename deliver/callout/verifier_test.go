@@ -156,8 +156,7 @@ func rcpt(t *testing.T, v *Verifier, address string) int {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var r *mail.Reply
-	if errors.As(v.Verify(t.Context(), a, mail.Client{}), &r) {
+	if r, ok := errors.AsType[*mail.Reply](v.Verify(t.Context(), a, mail.Client{})); ok {
 		return r.Code
 	}
 	return 250
@@ -202,8 +201,7 @@ func TestServerDecides(t *testing.T) {
 func TestServerIsDown(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		s.set(func() { s.down = true })
 		time.Sleep(2 * existsTTL)
 		wantRcpt(t, v, "anna@asked.example", 250)
@@ -252,15 +250,13 @@ func TestServerHasLostItsUsers(t *testing.T) {
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "rejecting previously accepted recipients in asked.example") {
 			t.Errorf("unexpected problems: %q", p)
 		}
-		time.Sleep(24 * time.Hour)
-		synctest.Wait()
+		synctest.Sleep(24 * time.Hour)
 		if s.known["anna@asked.example"].RejectedSince != 0 {
 			t.Error("the rejection was shared, so the state machine would drop the recipient after an hour")
 		}
 		wantRcpt(t, v, "anna@asked.example", 450)
 		s.set(func() { s.replies = good })
-		time.Sleep(missingTTL + shareInterval)
-		synctest.Wait()
+		synctest.Sleep(missingTTL + shareInterval)
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems remain after the server recovered: %q", p)
 		}
@@ -295,8 +291,7 @@ func TestNoRecipientIsKnown(t *testing.T) {
 func TestServerRecoversDuringQuery(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		good := s.replies
 		s.set(func() { s.replies, s.delay = map[string]string{"*": "550 5.1.1 unknown"}, 500*time.Millisecond })
 		wantRcpt(t, v, "bob@asked.example", 450)
@@ -310,8 +305,7 @@ func TestControlWithFullMailboxIsSkipped(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 
 		s.set(func() { s.replies["bob@asked.example"] = "552 5.2.2 full" })
 		wantRcpt(t, v, "unknown@asked.example", 550)
@@ -329,8 +323,7 @@ func TestRemovedRecipientIsNotReportedAsProblem(t *testing.T) {
 		time.Sleep(2 * existsTTL)
 		s.set(func() { s.replies["anna@asked.example"] = "550 5.1.1 unknown" })
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		wantReply(t, v, "anna@asked.example", reply.RejectedForNow.Reply())
 		asked := s.queryCount("anna@asked.example")
 		time.Sleep(4 * missingTTL)
@@ -362,8 +355,7 @@ func TestManyRemovedRecipientsAreNotReportedAsProblem(t *testing.T) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "unknown@asked.example", 550)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		wantReply(t, v, "bob@asked.example", reply.RejectedForNow.Reply())
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("unexpected problems: %q", p)
@@ -380,8 +372,7 @@ func TestNonexistentRecipientsAreNotShared(t *testing.T) {
 		for i := range maxCacheSize + 100 {
 			wantRcpt(t, v, fmt.Sprintf("invented%d@asked.example", i), 550)
 		}
-		time.Sleep(2 * shareInterval)
-		synctest.Wait()
+		synctest.Sleep(2 * shareInterval)
 		if s.shared != 0 || len(v.queries) > maxCacheSize {
 			t.Errorf("got %d log entries and %d cached queries for made-up recipients", s.shared, len(v.queries))
 		}
@@ -391,16 +382,14 @@ func TestNonexistentRecipientsAreNotShared(t *testing.T) {
 func TestServerStartsAcceptingEverything(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		good := s.replies
 		s.set(func() { s.replies = map[string]string{"*": "250 2.1.5 ok"} })
 		for i := range 100 {
 			wantRcpt(t, v, fmt.Sprintf("invented%d@asked.example", i), 250)
 			wantRcpt(t, v, fmt.Sprintf("invented%d+detail@asked.example", i), 250)
 		}
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		if len(s.known) != 1 {
 			t.Errorf("%d made-up recipients were shared", len(s.known)-1)
 		}
@@ -426,8 +415,7 @@ func TestSubaddresses(t *testing.T) {
 			} {
 				wantRcpt(t, v, address, want)
 			}
-			time.Sleep(2 * shareInterval)
-			synctest.Wait()
+			synctest.Sleep(2 * shareInterval)
 		}
 		if len(s.known) != 1 || s.known["bob+@asked.example"].Since == 0 {
 			t.Errorf("got %v, want one entry for all of bob's subaddresses", s.known)
@@ -443,8 +431,7 @@ func TestResultsAreSharedLater(t *testing.T) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		time.Sleep(10 * shareInterval)
 		s.set(func() { s.shareErr = nil })
-		time.Sleep(2 * shareInterval)
-		synctest.Wait()
+		synctest.Sleep(2 * shareInterval)
 		if len(s.known) != 1 || s.shared != 1 {
 			t.Errorf("%d recipients in %d log entries", len(s.known), s.shared)
 		}
@@ -461,14 +448,12 @@ func TestServerThatIsDownIsNotFlooded(t *testing.T) {
 			wantRcpt(t, v, fmt.Sprintf("anna@customer%d.example", i), 250)
 		}
 		s.set(func() { s.down, s.asked = true, nil })
-		time.Sleep(10 * shareInterval)
-		synctest.Wait()
+		synctest.Sleep(10 * shareInterval)
 		if len(s.asked) > 10 {
 			t.Errorf("the server was queried %d times in %v", len(s.asked), 10*shareInterval)
 		}
 		s.set(func() { s.down = false })
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 		if len(s.known) != 100 {
 			t.Errorf("%d of 100 recipients were shared after the server came back", len(s.known))
 		}
@@ -599,8 +584,7 @@ func TestSubaddressesWithOtherDelimitersShareOneRecord(t *testing.T) {
 			}
 			time.Sleep(5 * shareInterval)
 			wantRcpt(t, v, "jean-luc@asked.example", 250)
-			time.Sleep(shareInterval)
-			synctest.Wait()
+			synctest.Sleep(shareInterval)
 			if len(s.known) != 2 {
 				t.Errorf("%s: got %d records, want one for the subaddresses and one for jean-luc", user, len(s.known))
 			}
@@ -618,8 +602,7 @@ func TestRecipientIsSharedDespiteSlowRejections(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.set(func() { s.replies["mary-ann.smith@asked.example"], s.tarpit = "", checkTimeout/2 })
 		wantRcpt(t, v, "mary-ann.smith@asked.example", 250)
-		time.Sleep(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		if len(s.known) != 1 {
 			t.Errorf("got %d records, want 1", len(s.known))
 		}
@@ -634,8 +617,7 @@ func TestSubaddressCheckIsRetriedAfterATemporaryFailure(t *testing.T) {
 			wantRcpt(t, v, "jean-luc@asked.example", 250)
 			time.Sleep(2 * shareInterval)
 			s.set(func() { delete(s.replies, madeUp) })
-			time.Sleep(2 * shareInterval)
-			synctest.Wait()
+			synctest.Sleep(2 * shareInterval)
 			if len(s.known) != want {
 				t.Errorf("%s: got %d records, want %d", failure, len(s.known), want)
 			}
@@ -676,8 +658,7 @@ func TestControlWithBrokenAccountIsSkipped(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(shareInterval)
-		synctest.Wait()
+		synctest.Sleep(shareInterval)
 
 		breakAccount(s, v, "bob")
 		wantRcpt(t, v, "unknown@asked.example", 550)

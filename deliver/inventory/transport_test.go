@@ -40,7 +40,7 @@ func (s *site) Deliver(_ context.Context, a *deliver.Attempt) []deliver.Recipien
 // newMail returns the first attempt to deliver message n.
 func (s *site) newMail(n int) *deliver.Attempt {
 	to := deliver.Destination{Database: "DB1", Activation: 2, IMAP: "imap://mbx"}
-	return &deliver.Attempt{Job: deliver.Job{ID: id(n), Accepted: 1e12, Destination: to, Recipients: []deliver.Recipient{{Address: "ann@example.test"}}}}
+	return &deliver.Attempt{ID: id(n), Accepted: 1e12, Destination: to, Recipients: []deliver.Recipient{{Address: "ann@example.test"}}}
 }
 
 // resubmission returns an attempt to resubmit message n for request 1.

@@ -74,11 +74,11 @@ func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 // part. We split at the last "@" and requote the local part before validating
 // it.
 func parsePath(s string) (mail.Address, error) {
-	at := strings.LastIndexByte(s, '@')
-	if at < 0 {
+	local, domain, ok := strings.CutLast(s, "@")
+	if !ok {
 		return mail.ParseAddress(s)
 	}
-	return mail.ParseAddress(mail.Address{Local: s[:at], Domain: s[at+1:]}.String())
+	return mail.ParseAddress(mail.Address{Local: local, Domain: domain}.String())
 }
 
 // Reset implements smtp.Session. go-smtp also calls it after sending a

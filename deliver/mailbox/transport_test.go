@@ -21,18 +21,16 @@ func TestResubmissionIsStoredOnce(t *testing.T) {
 	transport := &remote.Transport{Host: "m1.example.test"}
 	defer transport.Close()
 	a := &deliver.Attempt{
-		Job: deliver.Job{
-			ID:          mail.NewID(1e12, 5, 0),
-			ReversePath: "s@example.org",
-			Accepted:    1e12,
-			EightBit:    true,
-			UTF8:        true,
-			Destination: deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
-			Recipients: []deliver.Recipient{
-				{Index: 0, Address: "alice@example.test"},
-				{Index: 1, Address: `"a b"@example.test`},
-				{Index: 2, Address: "jörg@example.test"},
-			},
+		ID:          mail.NewID(1e12, 5, 0),
+		ReversePath: "s@example.org",
+		Accepted:    1e12,
+		EightBit:    true,
+		UTF8:        true,
+		Destination: deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
+		Recipients: []deliver.Recipient{
+			{Index: 0, Address: "alice@example.test"},
+			{Index: 1, Address: `"a b"@example.test`},
+			{Index: 2, Address: "jörg@example.test"},
 		},
 		Open:           func() (io.ReadSeekCloser, error) { return nopCloser{bytes.NewReader([]byte(dottedMessage))}, nil },
 		BeginFinalStep: func() error { return nil },
@@ -64,12 +62,10 @@ func TestLongLineIsDelivered(t *testing.T) {
 	defer transport.Close()
 	text := []byte("Subject: inline image\r\n\r\n" + strings.Repeat("x", 1200<<10) + "\r\n")
 	results := transport.Deliver(t.Context(), &deliver.Attempt{
-		Job: deliver.Job{
-			ID:          mail.NewID(1e12, 5, 0),
-			ReversePath: "s@example.org",
-			Destination: deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
-			Recipients:  []deliver.Recipient{{Address: "alice@example.test"}},
-		},
+		ID:             mail.NewID(1e12, 5, 0),
+		ReversePath:    "s@example.org",
+		Destination:    deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
+		Recipients:     []deliver.Recipient{{Address: "alice@example.test"}},
 		Open:           func() (io.ReadSeekCloser, error) { return nopCloser{bytes.NewReader(text)}, nil },
 		BeginFinalStep: func() error { return nil },
 	})

@@ -63,7 +63,7 @@ func (f *fakeDNS) ServeDNS(w dns.ResponseWriter, m *dns.Msg) {
 	if _, tcp := w.RemoteAddr().(*net.UDPAddr); tcp && strings.HasPrefix(text, "long ") {
 		reply.Truncated, text = true, ""
 	}
-	for _, line := range strings.Split(strings.TrimPrefix(text, "long "), "\n") {
+	for line := range strings.SplitSeq(strings.TrimPrefix(text, "long "), "\n") {
 		if rr, err := dns.NewRR(line); err == nil && rr != nil && !isCode {
 			reply.Answer = append(reply.Answer, rr)
 		}
@@ -324,7 +324,7 @@ func FuzzAnswer(f *testing.F) {
 	for _, line := range records {
 		m := new(dns.Msg)
 		m.SetQuestion("x.test.", dns.TypeMX)
-		for _, l := range strings.Split(line, "\n") {
+		for l := range strings.SplitSeq(line, "\n") {
 			if rr, err := dns.NewRR(l); err == nil && rr != nil {
 				m.Answer = append(m.Answer, rr)
 			}

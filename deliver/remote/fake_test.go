@@ -337,12 +337,10 @@ func (readSeekNopCloser) Close() error { return nil }
 // newAttempt returns an attempt to deliver text to the given recipients at addr.
 func newAttempt(addr string, to ...string) *deliver.Attempt {
 	a := &deliver.Attempt{
-		Job: deliver.Job{
-			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org",
-			Trace:   mail.Trace{Helo: "c.example.org", Address: "192.0.2.1", By: "m1.example.test", Protocol: "ESMTP"},
-			Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), EnvelopeRecipients: to,
-			Destination: deliver.Destination{Key: "db/DB1", Addr: addr},
-		},
+		ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org",
+		Trace:   mail.Trace{Helo: "c.example.org", Address: "192.0.2.1", By: "m1.example.test", Protocol: "ESMTP"},
+		Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), EnvelopeRecipients: to,
+		Destination:    deliver.Destination{Key: "db/DB1", Addr: addr},
 		Open:           func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(text))}, nil },
 		BeginFinalStep: func() error { return nil },
 	}

@@ -51,8 +51,7 @@ func TestIdleSessionIsClosedAfterTimeout(t *testing.T) {
 		tr := pipeTransport(f)
 		defer tr.Close()
 		wantResults(t, tr.Deliver(context.Background(), newAttempt("smtp://mx.example", "a@x.test")), "250")
-		time.Sleep(idleTimeout + time.Second)
-		synctest.Wait()
+		synctest.Sleep(idleTimeout + time.Second)
 		if !slices.Contains(f.commandsReceived(), "QUIT") {
 			t.Errorf("no QUIT in %q", f.commandsReceived())
 		}

@@ -97,7 +97,7 @@ func TestChooseSource(t *testing.T) {
 			r := &tables.Request{}
 			c.change(m, r, &s.Members[0], &s.Members[1], &s.Members[2])
 
-			d := decider{Tables: tables.Tables{CachedSettings: s}, request: r, now: now, awaitFetch: true}
+			d := decider{CachedSettings: s, request: r, now: now, awaitFetch: true}
 			if got := d.chooseSource(m); got != c.want {
 				t.Errorf("got %+v, want %+v", got, c.want)
 			}

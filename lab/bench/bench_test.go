@@ -126,7 +126,7 @@ func TestParseCell(t *testing.T) {
 }
 
 func TestTable(t *testing.T) {
-	run := func(n int) Run { return Run{Result: Result{Messages: n, Time: time.Second}} }
+	run := func(n int) Run { return Run{Messages: n, Time: time.Second} }
 	c := Cell{10 << 10, 50}
 	rows := []Row{{"Postfix", c, []Run{run(100), run(300), run(200)}}, {"mailraft", c, []Run{run(200), run(300), run(600)}}}
 	if got := Ratio(rows[1], rows[0]); got != 2 {
@@ -144,7 +144,7 @@ func TestTable(t *testing.T) {
 // Runs that accepted no mail mustn't affect medians or ratios, and missing
 // benchmarks mustn't get a row.
 func TestTableWithGaps(t *testing.T) {
-	run := func(n int) Run { return Run{Result: Result{Messages: n, Time: time.Second, Errors: min(1, 1/(n+1))}} }
+	run := func(n int) Run { return Run{Messages: n, Time: time.Second, Errors: min(1, 1/(n+1))} }
 	c := Cell{10 << 10, 50}
 	rows := []Row{{"Postfix", c, []Run{run(100), run(100), run(100)}}, {"mailraft", c, []Run{run(300), run(0), run(200)}}, {"old", c, []Run{run(0)}}}
 	var b bytes.Buffer
@@ -167,7 +167,7 @@ func TestCheckRun(t *testing.T) {
 		err      error
 		left     bool // skipped from now on
 	}{{5, nil, false}, {0, io.EOF, false}, {5, io.EOF, false}, {0, io.EOF, false}, {0, nil, false}, {0, io.EOF, true}} {
-		err := s.checkRun(Run{Result: Result{Messages: c.messages, Err: c.err}})
+		err := s.checkRun(Run{Messages: c.messages, Err: c.err})
 		if (err != nil) != (c.messages == 0) || (s.failed == maxFailedRuns) != c.left {
 			t.Errorf("run %d: %v, %d failed", i, err, s.failed)
 		}

@@ -74,7 +74,7 @@ func exampleReport() report {
 	}
 	r.congested = r.delivered[0]
 	for i, system := range []string{"Postfix", "mailraft"} {
-		run := Run{Result: Result{Messages: 100 * (i + 1), Time: time.Second}}
+		run := Run{Messages: 100 * (i + 1), Time: time.Second}
 		r.accepted = append(r.accepted, Row{System: system, Cell: Cell{Size: 10 << 10, Sessions: 1}, Runs: []Run{run}})
 	}
 	return r

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -72,9 +73,7 @@ func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 	ctx, cancel := context.WithTimeout(t.Context(), scenarioTime)
 	t.Cleanup(cancel)
 	p := map[string]string{"shadow-resubmit-time-span": "5s", "shadow-heartbeat-frequency": "1s"}
-	for k, v := range o.Params {
-		p[k] = v
-	}
+	maps.Copy(p, o.Params)
 	o.Params = p
 	o.Exe = cmp.Or(o.Exe, exe)
 	o.Dir = cmp.Or(o.Dir, t.TempDir())

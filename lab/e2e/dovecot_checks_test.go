@@ -259,12 +259,11 @@ func TestDovecotLoginDelaysDoNotCauseDuplicates(t *testing.T) {
 		"bob+a@one.test", "ann-shop@one.test", "a@gone.test", "b@gone.test", "c@gone.test",
 		"o'hara@gone.test", "bob+b@one.test", "ann@one.test", "bob-jr@one.test",
 	} {
-		a := &deliver.Attempt{Job: deliver.Job{
+		a := &deliver.Attempt{
 			ID:          sharedID(1),
 			Accepted:    sharedTime,
 			Destination: deliver.Destination{Database: "DB2", IMAP: "imap://" + d.imap},
-			Recipients:  []deliver.Recipient{{Address: to, InDoubt: true}},
-		}}
+			Recipients:  []deliver.Recipient{{Address: to, InDoubt: true}}}
 		want := strings.HasPrefix(to, "ann") || strings.HasPrefix(to, "bob+")
 		if found := transport.Deliver(t.Context(), a)[0].Duplicate; found != want {
 			t.Errorf("%s: found %t, want %t; last failure: %v", to, found, want, reader.Failure(a.Destination.IMAP))

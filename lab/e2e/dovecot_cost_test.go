@@ -203,7 +203,7 @@ protocol lmtp {
 
 // startDeployment starts a variant's servers, without enabling replication yet.
 func startDeployment(t *testing.T, s system, format string, users int) *deployment {
-	one := &deployment{variant: variant{system: s, format: format}}
+	one := &deployment{system: s, format: format}
 	start := startUnprepared
 	if s == withMailraft {
 		defaults := map[string]string{"shadow-resubmit-time-span": "30s", "shadow-heartbeat-frequency": "10s"}

@@ -437,7 +437,7 @@ func readTreeTime(roots []int) (sum time.Duration) {
 	for _, path := range paths {
 		text, _ := os.ReadFile(path) // the process may have exited
 		var numbers []int
-		for _, field := range bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:]) {
+		for field := range bytes.FieldsSeq(text[bytes.LastIndexByte(text, ')')+1:]) {
 			number, _ := strconv.Atoi(string(field))
 			numbers = append(numbers, number)
 		}

@@ -185,7 +185,7 @@ func (b *boundary) sendComparedMail(o postfix.Options, d *dovecot) string {
 	wanted := 0
 	for _, m := range comparedMail {
 		var to []string
-		for _, name := range strings.Fields(m.to) {
+		for name := range strings.FieldsSeq(m.to) {
 			to = append(to, name+"@dovecot.test")
 		}
 		if err := smtp.SendMail(p.Addr, nil, "sender@example.test", to, []byte("Subject: "+m.subject+"\r\n\r\n"+m.body+"\r\n")); err != nil {

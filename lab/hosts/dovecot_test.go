@@ -228,7 +228,7 @@ func (m *mailboxes) deleteOldest(host string) {
 // came from send.
 func readSubjects(host string) (subjects []string, err error) {
 	out, err := runIMAP(host, "FETCH 1:* ENVELOPE")
-	for _, text := range strings.Split(out, `"`) {
+	for text := range strings.SplitSeq(out, `"`) {
 		if strings.HasPrefix(text, "number-") {
 			subjects = append(subjects, text)
 		}

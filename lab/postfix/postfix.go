@@ -160,7 +160,7 @@ func writeConfig(o Options, addr string) error {
 	for p := o.Dir; len(p) > len(os.TempDir()); p = filepath.Dir(p) {
 		_ = os.Chmod(p, 0o755)
 	}
-	for _, d := range strings.Fields("etc log data spool spool/pid " +
+	for d := range strings.FieldsSeq("etc log data spool spool/pid " +
 		"spool/active spool/bounce spool/corrupt spool/defer spool/deferred spool/flush spool/hold spool/incoming " +
 		"spool/maildrop spool/private spool/public spool/saved spool/trace") {
 		p := filepath.Join(o.Dir, d)

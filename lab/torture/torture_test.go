@@ -100,7 +100,7 @@ func deliver(t *testing.T, addr, text string) {
 // The checks must detect unexplained duplicates and resource leaks.
 func TestChecksDetectDuplicatesAndLeaks(t *testing.T) {
 	s := &sink{name: "a", received: map[string][]delivery{}}
-	r := &run{ledger: ledger.New(), Options: Options{Out: os.Stderr}, sinks: []*sink{s}}
+	r := &run{ledger: ledger.New(), Out: os.Stderr, sinks: []*sink{s}}
 	r.result.Duplicates = map[string]int{}
 	e := ledger.Entry{Marker: "m1", Attempts: 1}
 	s.record([]byte(ledger.Marker + ": m1\n\nx\n"))

@@ -185,7 +185,7 @@ func TestExportRejectsUnsafeOrChangedFiles(t *testing.T) {
 	in := h.scan()
 	h.write("/etc/postfix/edited", "changed")
 
-	for _, name := range strings.Fields(`/etc/shadow /etc/postfix/../shadow /etc/postfix/main.cf /etc/postfix/edited
+	for name := range strings.FieldsSeq(`/etc/shadow /etc/postfix/../shadow /etc/postfix/main.cf /etc/postfix/edited
 		/etc/postfix/link /etc/postfix/fifo /var/lib/rspamd/dkim/key`) {
 		if _, err := in.Export(name, in.Entries["/etc/postfix/edited"].Digest); err == nil {
 			t.Errorf("exported %s", name)

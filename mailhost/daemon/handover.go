@@ -195,7 +195,7 @@ func (o Options) requestHostOp(ctx context.Context, op ops.Op, reason string) (c
 		return change, err
 	}
 
-	req := api.HostRequest{ChangeRequest: api.ChangeRequest{Reason: reason}}
+	req := api.HostRequest{Reason: reason}
 	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(copyURL.Hostname())+"/"+string(op), nil /* query */, req, &change)
 	return change, err
 }

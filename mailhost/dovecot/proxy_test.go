@@ -9,7 +9,7 @@ import (
 
 func TestCleartextExceptionDoesNotBlockAConnectedServer(t *testing.T) {
 	const trusted = "login_trusted_networks = 192.0.2.80\n"
-	s := &Setup{Layout: Layout{Version: "2.4"}, site: parseSettings(trusted + "ssl = yes"), current: parseSettings(trusted + "ssl = required")}
+	s := &Setup{Version: "2.4", site: parseSettings(trusted + "ssl = yes"), current: parseSettings(trusted + "ssl = required")}
 	if err := s.CheckCleartextLogins(); err != nil {
 		t.Error(err)
 	}
@@ -37,7 +37,7 @@ func TestIneffectiveTLSRulesAreNoted(t *testing.T) {
 
 func TestTrustedLMTPClientsAreNotACleartextException(t *testing.T) {
 	site := parseSettings("ssl = yes\nprotocol lmtp {\nlogin_trusted_networks = 192.0.2.80\n}")
-	s := &Setup{Layout: Layout{Version: "2.4"}, site: site, current: site}
+	s := &Setup{Version: "2.4", site: site, current: site}
 	if err := s.CheckCleartextLogins(); err != nil {
 		t.Error(err)
 	}

@@ -12,7 +12,7 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-var anna = accountTest{Account: Account{User: "anna", Password: "4711"}}
+var anna = accountTest{User: "anna", Password: "4711"}
 
 func TestTryAccountRejectsWildcardsAndNewlines(t *testing.T) {
 	for _, name := range []string{"*", "ann?", "anna>\r\nDATA", "anna\n"} {

@@ -13,15 +13,15 @@ import (
 // oneFile returns the inventory of a server that only compares /etc/aliases.
 func oneFile(state configfile.State, text string) configfile.Inventory {
 	return configfile.Inventory{
-		Scope:   configfile.Scope{Included: map[string]configfile.Usage{"/etc/aliases": {}}},
-		Entries: map[string]configfile.Entry{"/etc/aliases": {State: state, Digest: sha256.Sum256([]byte(text))}},
+		Included: map[string]configfile.Usage{"/etc/aliases": {}},
+		Entries:  map[string]configfile.Entry{"/etc/aliases": {State: state, Digest: sha256.Sum256([]byte(text))}},
 	}
 }
 
 func TestFindFileDifferences(t *testing.T) {
 	custom, stock := oneFile(configfile.Custom, "a"), oneFile(configfile.PackageDefault, "b")
 	absent := configfile.Inventory{Scope: custom.Scope}
-	excluded := configfile.Inventory{Scope: configfile.Scope{Excluded: []string{"/etc/a*"}}}
+	excluded := configfile.Inventory{Excluded: []string{"/etc/a*"}}
 
 	for name, tt := range map[string]struct {
 		a, b configfile.Inventory
@@ -96,8 +96,8 @@ func TestEditInvalidatesAcceptanceAndConfirmation(t *testing.T) {
 
 func TestUnreadFilesAreNotVerified(t *testing.T) {
 	linked, custom := oneFile(configfile.Special, ""), oneFile(configfile.Custom, "a")
-	byPattern := configfile.Inventory{Scope: configfile.Scope{Included: map[string]configfile.Usage{"/etc/*": {}}}, Entries: linked.Entries}
-	inDirectory := configfile.Inventory{Scope: configfile.Scope{Included: map[string]configfile.Usage{"/etc": {}}}, Entries: linked.Entries}
+	byPattern := configfile.Inventory{Included: map[string]configfile.Usage{"/etc/*": {}}, Entries: linked.Entries}
+	inDirectory := configfile.Inventory{Included: map[string]configfile.Usage{"/etc": {}}, Entries: linked.Entries}
 
 	for name, tt := range map[string]struct {
 		a, b configfile.Inventory

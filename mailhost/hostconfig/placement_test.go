@@ -9,8 +9,8 @@ import (
 
 func TestPlacementListsAReplacedServerOnce(t *testing.T) {
 	db := api.Database{Copies: []api.DatabaseCopy{
-		{Copy: api.Copy{Name: "a", Addr: "lmtp://192.0.2.1:24"}},
-		{Copy: api.Copy{Name: "b", Addr: "lmtp://192.0.2.2:24"}},
+		{Name: "a", Addr: "lmtp://192.0.2.1:24"},
+		{Name: "b", Addr: "lmtp://192.0.2.2:24"},
 	}}
 	a, b := Server{Copy: "a", Addr: "192.0.2.1"}, Server{Copy: "b", Addr: "192.0.2.2"}
 	survivor := api.MemberInfo{Name: "mbx1", Address: "192.0.2.1:7000", State: api.MemberUp}

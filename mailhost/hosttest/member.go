@@ -87,8 +87,8 @@ func (m *Member) Start(smtpListen string) {
 // peer and copy "b" on this host. active names the active copy.
 func (m *Member) AddDatabase(active string) {
 	m.Status.Databases = []api.Database{{Name: "DB1", Active: active, Copies: []api.DatabaseCopy{
-		{Copy: api.Copy{Name: "a", Addr: "lmtp://" + net.JoinHostPort(PeerAddr, "24")}},
-		{Copy: api.Copy{Name: "b", Addr: "lmtp://" + net.JoinHostPort(Addr, "24")}},
+		{Name: "a", Addr: "lmtp://" + net.JoinHostPort(PeerAddr, "24")},
+		{Name: "b", Addr: "lmtp://" + net.JoinHostPort(Addr, "24")},
 	}}}
 }
 

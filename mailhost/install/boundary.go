@@ -125,7 +125,7 @@ func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error)
 // so that it won't be activated automatically until replication has seeded it.
 // We send the same kind of report as the replication service would.
 func (h *host) markCopyEmpty(s hostconfig.Server) error {
-	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers.Self().Copy, RunState: api.RunState{Damage: api.Emptied}}
+	report := api.CopyReport{Copy: s.Copy, From: h.saved.Servers.Self().Copy, Damage: api.Emptied}
 	return h.Member.Post(h.ctx, "/v1/databases/"+url.PathEscape(h.saved.Database)+"/report", nil, report, new(api.Change))
 }
 

@@ -26,7 +26,7 @@ func TestRepeatedAddDatabaseMarksTheNewCopyEmpty(t *testing.T) {
 			server := hosttest.New(t, hosttest.BaseSite)
 			member := server.InstallPackage()
 			member.Start("127.0.0.1:25")
-			h := &host{Options: Options{Out: io.Discard, Member: member.Client}, ctx: t.Context(), dovecot: new(dovecot.Setup)}
+			h := &host{Out: io.Discard, Member: member.Client, ctx: t.Context(), dovecot: new(dovecot.Setup)}
 			h.status.Databases = c.existing
 			h.saved.Database = "DB1"
 			h.saved.Servers = hostconfig.Servers{{Copy: "a", Addr: hosttest.Addr}, {Copy: "b", Addr: hosttest.PeerAddr}}

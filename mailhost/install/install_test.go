@@ -107,7 +107,7 @@ func newStartingHost(t *testing.T, first, later api.Status) *host {
 		return new(net.Dialer).DialContext(ctx, "tcp", addr)
 	}
 	client := api.NewRemoteClient([]string{member.Listener.Addr().String()}, dial)
-	return &host{Options: Options{Screen: io.Discard, Member: client}, ctx: t.Context(), memberConfig: &config.Draft{}}
+	return &host{Screen: io.Discard, Member: client, ctx: t.Context(), memberConfig: &config.Draft{}}
 }
 
 func TestTruncatedTokenIsRejected(t *testing.T) {

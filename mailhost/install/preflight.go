@@ -241,7 +241,7 @@ func (h *host) checkInitRanOnRightServer(invited invitation) error {
 // for each user.
 func (h *host) countInboxMessages() (sum int) {
 	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
-	for _, field := range strings.Fields(string(out)) {
+	for field := range strings.FieldsSeq(string(out)) {
 		if text, isCount := strings.CutPrefix(field, "messages="); isCount {
 			n, _ := strconv.Atoi(text)
 			sum += n

@@ -29,7 +29,7 @@ func TestChooseFiles(t *testing.T) {
 		"with our rules":       {d: drift.FileDifference{OwnState: custom, OtherState: custom, HasOurRules: true}, args: "/etc/a"},
 		"accepted":             {d: drift.FileDifference{Difference: drift.Difference{IsAccepted: true}, OtherState: custom}, args: "/etc/a"},
 	} {
-		h := &host{Options: Options{Screen: io.Discard}}
+		h := &host{Screen: io.Discard}
 		tt.d.Name = "/etc/a"
 		if got, err := h.chooseFiles([]drift.FileDifference{tt.d}, strings.Fields(tt.args)); err != nil || len(got) != tt.want {
 			t.Errorf("%s: got %d files, %v; want %d", name, len(got), err, tt.want)
@@ -60,11 +60,11 @@ func TestDKIMKeyAndSelectorAreCopiedTogether(t *testing.T) {
 		key := drift.Difference{Name: "/key", IsAccepted: tt.isAccepted}
 		differences := []drift.FileDifference{
 			{Difference: key, OwnState: tt.ownKey, OtherState: custom, IsDKIM: true, IsSecret: true},
-			{Difference: drift.Difference{Name: "/map"}, OwnState: custom, OtherState: custom},
-			{Difference: drift.Difference{Name: "/selector"}, OwnState: custom, OtherState: custom, IsDKIM: true},
+			{Name: "/map", OwnState: custom, OtherState: custom},
+			{Name: "/selector", OwnState: custom, OtherState: custom, IsDKIM: true},
 		}
 
-		h := &host{Options: Options{Screen: io.Discard}}
+		h := &host{Screen: io.Discard}
 		got, err := h.chooseFiles(differences, strings.Fields(tt.args))
 		err = cmp.Or(err, checkDKIMComplete(differences, got, tt.unverified))
 		if (err != nil) != (tt.want == 0) || err == nil && len(got) != tt.want {

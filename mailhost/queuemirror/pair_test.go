@@ -56,7 +56,7 @@ func newPair(t *testing.T) (a, b *server) {
 	delivered := map[string]int{}
 	newServer := func() *server {
 		home := makeFastDir(t)
-		s := &server{postfix: postfix{t: t, dir: filepath.Join(home, "postfix"), delivered: delivered}, home: home, member: MemberUp}
+		s := &server{t: t, dir: filepath.Join(home, "postfix"), delivered: delivered, home: home, member: MemberUp}
 		s.install()
 		s.startService()
 		t.Cleanup(s.stopService)

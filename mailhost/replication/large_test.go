@@ -70,7 +70,7 @@ func TestDailyScansAreSpreadOverTheDay(t *testing.T) {
 
 	var byHour [23]int
 	for n := range users {
-		j := job{mailAccess: mailAccess{user: fmt.Sprintf("user%d@example.org", n)}, checkpoint: &checkpoint{ScannedAt: copiedAt}}
+		j := job{user: fmt.Sprintf("user%d@example.org", n), checkpoint: &checkpoint{ScannedAt: copiedAt}}
 
 		readings := 0
 		for hour := range byHour {

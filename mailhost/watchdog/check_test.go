@@ -28,8 +28,7 @@ func startCheck(t *testing.T, run func(context.Context, runInfo) []api.Finding) 
 // their findings.
 func watchReports(w *Watchdog, d time.Duration) (found []api.Finding) {
 	for range d / time.Second {
-		time.Sleep(time.Second)
-		synctest.Wait()
+		synctest.Sleep(time.Second)
 		found = append(found, w.buildReport().Findings...)
 	}
 	return found

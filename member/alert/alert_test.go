@@ -39,8 +39,8 @@ func (w *world) minute() int { return int(time.Since(w.start) / time.Minute) }
 
 func (w *world) status(context.Context) api.Status {
 	health, problem := w.problems(w.minute())
-	st := api.Status{Health: health, Headline: api.Headline{Text: health}, Reasons: []string{}}
-	st.Time = ours.At(time.Now())
+	st := api.Status{Health: health, Headline: api.Headline{Text: health}, Reasons: []string{},
+		Time: ours.At(time.Now())}
 	st.Boundary.Name, st.Member.Name, st.Member.Leader = "example", "m1", w.leader(w.minute())
 	if problem != "" {
 		st.Reasons = append(st.Reasons, problem)

@@ -29,7 +29,7 @@ func TestDetectorFindsCopyOnMemberHost(t *testing.T) {
 		}
 
 		b := db.NewBatch()
-		tx := &tables.Tx{Tables: tables.Tables{Reader: b, Fatal: fatal}, Batch: b, Log: log}
+		tx := &tables.Tx{Reader: b, Fatal: fatal, Batch: b, Log: log}
 		tx.PutBoundary(tables.Boundary{Voters: []mail.MemberID{1, 2}})
 		tx.PutMember(tables.Member{ID: 1, Name: "m1", Addr: "other:7000"})
 		tx.PutMember(tables.Member{ID: 2, Name: "m2", Addr: tt.member})

@@ -13,19 +13,19 @@ func TestDecide(t *testing.T) {
 	const m1, m2, m3, m4, m5 = mail.MemberID(1), mail.MemberID(2), mail.MemberID(3), mail.MemberID(4), mail.MemberID(5)
 	three, five := []mail.MemberID{m1, m2, m3}, []mail.MemberID{m1, m2, m3, m4, m5}
 	type peers = map[mail.MemberID]peer
-	accepts := peer{greeting: greeting{Generation: 1, HasLease: true}}
-	atWork := peer{greeting: greeting{Generation: 1, HadLeaseRecently: true}}
+	accepts := peer{Generation: 1, HasLease: true}
+	atWork := peer{Generation: 1, HadLeaseRecently: true}
 	denies := peer{greeting: accepts.greeting, theirDenial: "it has another history"}
 	powerless := denies
 	powerless.HasLease = false
 	knows := accepts
 	knows.saysWeRolledBack, knows.name = true, "m2"
 	recovered := func(voters int) peer {
-		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), HasLease: true}, theirDenial: "m1 was lost", name: "m2"}
+		return peer{Generation: 2, OtherVoters: make([]string, voters-1), HasLease: true, theirDenial: "m1 was lost", name: "m2"}
 	}
 	drill, removed := recovered(2), recovered(2)
 	drill.HasLease, removed.isSuspect = false, true
-	grown := peer{greeting: greeting{Generation: 1, OtherVoters: make([]string, 2), HasLease: true}, theirDenial: "its history diverged"}
+	grown := peer{Generation: 1, OtherVoters: make([]string, 2), HasLease: true, theirDenial: "its history diverged"}
 	former, rejoined := grown, grown
 	former.isSuspect, rejoined.Generation = true, 2
 	sole := localMember{id: m1, hadLeaseRecently: true, voters: three[:1], isAlone: true}

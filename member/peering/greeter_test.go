@@ -60,7 +60,7 @@ func newGreeterWith(t *testing.T, appliedTerms int, terms ...loggedTerm) *Greete
 	if err := log.StoreLogs(entries); err != nil {
 		t.Fatal(err)
 	}
-	return &Greeter{Config: Config{Identity: &datadir.Identity{ID: 1}, State: machine, Log: log, Logger: quiet}}
+	return &Greeter{Identity: &datadir.Identity{ID: 1}, State: machine, Log: log, Logger: quiet}
 }
 
 // After a crash, a member's applied state may stop short of the entry where its
@@ -167,7 +167,7 @@ func TestAbstainsCountsOnlyVoters(t *testing.T) {
 		}))
 
 		synctest.Test(t, func(t *testing.T) { // keeps the greetings recent
-			reverted := peer{greeting: greeting{RolledBack: true}, greetedAt: time.Now()}
+			reverted := peer{RolledBack: true, greetedAt: time.Now()}
 			g.Identity.ID = c.self
 			g.peers = map[mail.MemberID]peer{2: reverted}
 			if c.rolledBack == c.self {
@@ -291,7 +291,7 @@ func TestRunningOutOfDescriptorsIsNotARevert(t *testing.T) {
 }
 
 func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {
-	denies := peer{greeting: greeting{HasLease: true}, theirDenial: "its history diverged at entry 9"}
+	denies := peer{HasLease: true, theirDenial: "its history diverged at entry 9"}
 	c := decideCondition(localMember{id: 1, voters: []mail.MemberID{1, 2, 3}}, map[mail.MemberID]peer{2: denies, 3: denies})
 	if !strings.Contains(c.reason, "may have the newest mail") {
 		t.Errorf("got reason %q, want the warning about the newest mail", c.reason)
@@ -300,7 +300,7 @@ func TestRejectedMemberMayHaveTheNewestMail(t *testing.T) {
 
 // A rolled-back member can replay a configuration from before it was a voter.
 func TestOwnGreetingDoesNotStandInForASilentVoter(t *testing.T) {
-	g := &Greeter{Config: Config{Identity: &datadir.Identity{ID: 4}}, missingFrom: 1}
+	g := &Greeter{Identity: &datadir.Identity{ID: 4}, missingFrom: 1}
 	g.updateVoteRule([]mail.MemberID{1}, time.Now(), greeting{sender: 4})
 	if len(g.votes.candidates) > 0 {
 		t.Errorf("it may vote for %v, although the only voter hasn't responded", g.votes.candidates)
@@ -311,7 +311,7 @@ func TestOwnGreetingDoesNotStandInForASilentVoter(t *testing.T) {
 func TestOutdatedVotersCannotElectALeader(t *testing.T) {
 	type peers = map[mail.MemberID]peer
 	member := func(id mail.MemberID, lastIndex uint64, otherVoters int) peer {
-		return peer{greeting: greeting{sender: id, LastIndex: lastIndex, OtherVoters: make([]string, otherVoters)}, greetedAt: time.Now()}
+		return peer{sender: id, LastIndex: lastIndex, OtherVoters: make([]string, otherVoters), greetedAt: time.Now()}
 	}
 	one, two := []mail.MemberID{1}, []mail.MemberID{1, 2}
 	for _, c := range []struct {
@@ -326,7 +326,7 @@ func TestOutdatedVotersCannotElectALeader(t *testing.T) {
 		{name: "the other voter knows of a third", voters: two, peers: peers{2: member(2, 9, 2)}},
 		{name: "an unknown member has the newest log", voters: two, peers: peers{2: member(2, 6, 1), 3: member(3, 9, 4)}},
 	} {
-		g := &Greeter{Config: Config{Identity: &datadir.Identity{ID: 1}}, peers: c.peers, missingFrom: 1}
+		g := &Greeter{Identity: &datadir.Identity{ID: 1}, peers: c.peers, missingFrom: 1}
 		g.updateVoteRule(c.voters, time.Time{}, member(1, 5, len(c.voters)-1).greeting)
 		if !slices.Equal(g.votes.candidates, c.want) {
 			t.Errorf("%s: it may vote for %v, want %v", c.name, g.votes.candidates, c.want)

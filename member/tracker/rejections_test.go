@@ -72,8 +72,7 @@ func TestACrashLosesOnlyTheRejectionsOfTheLastMinute(t *testing.T) {
 			defer close(resume)
 			for i := range 4 {
 				tr.Reject(b.at.Time, rejectionOf("192.0.2.1", fmt.Sprintf("u%d@example.org", i)))
-				time.Sleep(time.Minute)
-				synctest.Wait()
+				synctest.Sleep(time.Minute)
 				crashed := openTracker(t, disk.CrashClone(vfs.CrashCloneCfg{}), b, 1)
 				if recipients, _, _ := rejected(t, crashed, "192.0.2.1"); len(recipients) != i+1 {
 					t.Errorf("busy %t: a crash after %d minutes left recipients %q", isBusy, i+1, recipients)

@@ -42,7 +42,7 @@ func newBoundary(t testing.TB) *boundary {
 // View implements Config.State.
 func (b *boundary) View() *tables.View {
 	v := b.db.View()
-	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: func(err error) { b.t.Error(err) }}, V: v}
+	return &tables.View{Reader: v, Fatal: func(err error) { b.t.Error(err) }, V: v}
 }
 
 // viewer is a replicated state that doesn't cache its settings.
@@ -62,7 +62,7 @@ func (b *boundary) apply(change func(*tables.Tx)) {
 	b.at.Index++
 	b.at.Time = b.at.Time.Add(time.Second)
 	batch := b.db.NewBatch()
-	tx := &tables.Tx{Tables: tables.Tables{Reader: batch, Fatal: func(err error) { b.t.Error(err) }}, Batch: batch, At: b.at, Log: hclog.NewNullLogger()}
+	tx := &tables.Tx{Reader: batch, Fatal: func(err error) { b.t.Error(err) }, Batch: batch, At: b.at, Log: hclog.NewNullLogger()}
 	change(tx)
 	tx.Put(tables.AppliedKey, b.at)
 	batch.Commit()

@@ -112,8 +112,7 @@ func (n *testNetwork) report() string {
 
 // sleep advances virtual time by d and waits for all other goroutines to block.
 func sleep(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func TestWatchReportsChanges(t *testing.T) {

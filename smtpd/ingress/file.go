@@ -26,8 +26,7 @@ func ReadFile(path string, c interface{ Complete() error }) error {
 // error messages.
 func Parse(path, text string, c interface{ Complete() error }) error {
 	meta, err := toml.Decode(text, c)
-	var syntax toml.ParseError
-	if errors.As(err, &syntax) {
+	if syntax, ok := errors.AsType[toml.ParseError](err); ok {
 		return fmt.Errorf("%s:%d: %s", path, syntax.Position.Line, syntax.Message)
 	}
 	if err != nil {

@@ -131,8 +131,7 @@ func TestOnlyALongOutageDefersAllMail(t *testing.T) {
 			go f.RunProbes(t.Context())
 			check := func(after time.Duration, want bool) {
 				t.Helper()
-				time.Sleep(after)
-				synctest.Wait()
+				synctest.Sleep(after)
 				if got := f.DefersAllMail(); got != want {
 					t.Errorf("%s: got %t, want %t", policy, got, want)
 				}

@@ -22,7 +22,7 @@ func FuzzChanges(f *testing.F) {
 		if len(one) == 0 || len(two) == 0 {
 			return
 		}
-		s := &Session{message: message{header: make(header, 1)}}
+		s := &Session{header: make(header, 1)}
 		defer s.Abort()
 		if _, err := s.Write([]byte(text)); err != nil {
 			return

@@ -121,7 +121,7 @@ func indexUnquoted(s string, c byte) int {
 // they're no reason to reject a message. AUTH is always dropped because we
 // don't use it (RFC 4954 §5).
 func normalizeParameters(text string) (list []string) {
-	for _, p := range strings.Fields(text) {
+	for p := range strings.FieldsSeq(text) {
 		name, value, _ := strings.Cut(p, "=")
 		switch strings.ToUpper(name) {
 		case "SIZE":

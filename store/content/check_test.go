@@ -55,7 +55,7 @@ func TestCheckFindsEachFlippedBit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for at := 0; at < len(whole); at++ {
+		for at := range whole {
 			if name == segment && (at < segmentHeaderLen || at%97 != 0) {
 				continue // the file name duplicates everything in the segment header
 			}

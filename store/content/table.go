@@ -169,8 +169,8 @@ func (s *Store) findInstance(id mail.ContentID, number uint32, cache blockCache,
 // read, it returns that segment along with the error.
 func (s *Store) findSealed(v blobView, id mail.ContentID, cache blockCache) (entry, *segment, error) {
 	p := idPrefix(id)
-	for i := len(v.sealed.ranges) - 1; i >= 0; i-- {
-		if ids := v.sealed.ranges[i]; p < ids.low || p > ids.high {
+	for i, ids := range slices.Backward(v.sealed.ranges) {
+		if p < ids.low || p > ids.high {
 			continue
 		}
 		seg := v.sealed.segments[i]

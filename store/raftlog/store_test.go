@@ -209,13 +209,11 @@ func TestHangingWriteStopsTheProcess(t *testing.T) {
 		var f fatals
 		s := Guard(d, Options{Path: "x", Fatal: f.add})
 		go s.StoreLogs(logs(1, 1))
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(10 * time.Second)
 		if all := f.list(); len(all) != 0 {
 			t.Fatalf("Fatal was called too early: %v", all)
 		}
-		time.Sleep(2 * time.Second)
-		synctest.Wait()
+		synctest.Sleep(2 * time.Second)
 		if all := f.list(); len(all) != 1 || !strings.Contains(all[0].Error(), "append to the raft log: timed out after 10s") {
 			t.Fatalf("Fatal was called with %v, want one error about the append", all)
 		}

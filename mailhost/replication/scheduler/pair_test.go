@@ -63,7 +63,7 @@ type fakeReplicator struct {
 }
 
 func (f fakeReplicator) Replicate(ctx context.Context, r replication.Request) replication.Result {
-	j := fakeJob{user: f.account.user, request: r, Result: replication.Result{Summary: f.account.checkpoint}}
+	j := fakeJob{user: f.account.user, request: r, Summary: f.account.checkpoint}
 	err := f.work(&j, ctx)
 
 	states := map[error]replication.State{nil: replication.Done, errDenied: replication.Denied, errReseedPending: replication.ReseedPending}

@@ -128,7 +128,7 @@ userdb {
 
 func startRealServer(t *testing.T, extraSettings ...string) *realServer {
 	dir, err := os.MkdirTemp("", "dovecot-") // short, because it will contain Unix sockets
-	s := &realServer{t: t, dir: dir, Server: doveadm.Server{Config: filepath.Join(dir, "dovecot.conf")}}
+	s := &realServer{t: t, dir: dir, Config: filepath.Join(dir, "dovecot.conf")}
 	s.must(err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 
