@@ -30,7 +30,9 @@ var (
 	// MailParameterUnknown is sent when a parameter belongs to an unsupported
 	// extension.
 	MailParameterUnknown = define(MailFrom, 555, "5.5.4", "MAIL parameter not recognized").
-				replacingGoSMTP("500 Unknown MAIL FROM argument")
+				replacingGoSMTP("500 Unknown MAIL FROM argument").
+				replacingGoSMTP("504 DELIVERBY is not implemented").
+				replacingGoSMTP("504 MT-PRIORITY is not implemented")
 
 	// SizeSyntax is sent when the SIZE value isn't a number.
 	SizeSyntax = define(MailFrom, 501, "5.5.4", "SIZE requires a number").replacingGoSMTP("Unable to parse SIZE as an integer")
@@ -74,9 +76,7 @@ var (
 	// extension.
 	RcptParameterUnknown = define(RcptTo, 555, "5.5.4", "RCPT parameter not recognized").
 				replacingGoSMTP("500 Unknown RCPT TO argument").
-				replacingGoSMTP("504 RRVS is not implemented").
-				replacingGoSMTP("504 DELIVERBY is not implemented").
-				replacingGoSMTP("504 MT-PRIORITY is not implemented")
+				replacingGoSMTP("504 RRVS is not implemented")
 
 	// NotifySyntax is sent when the NOTIFY value isn't NEVER or a combination of
 	// SUCCESS, FAILURE and DELAY (RFC 3461 §4.1).
