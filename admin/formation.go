@@ -59,24 +59,30 @@ func (c *call) checkNothingAwaited(lost tables.FormerMember) error {
 	if err != nil {
 		return fmt.Errorf("cannot determine whether the members have all of %s's mail: %w", lost.Name, err)
 	}
+	awaited := map[mail.ID]bool{}
+	for _, m := range missing {
+		awaited[m.ID] = true
+	}
 
-	// MissingContent leaves out the messages that have already been marked.
-	n := len(missing)
+	// MissingContent leaves out the messages that have already been marked. Some
+	// may have been marked since c.view was opened, so we need a newer view.
+	v := c.State.View()
+	defer v.Close()
 	isCurrent := func(id mail.MemberID) bool {
-		_, isFormer := c.view.FormerMember(id)
+		_, isFormer := v.FormerMember(id)
 		return !isFormer
 	}
-	for m := range c.view.Messages(mail.ID{}) {
+	for m := range v.Messages(mail.ID{}) {
 		if m.ContentLost && lost.MayHaveContent(m) && !slices.ContainsFunc(m.Holders, isCurrent) {
-			n++
+			awaited[m.ID] = true
 		}
 	}
-	if n == 0 {
+	if len(awaited) == 0 {
 		return nil
 	}
 
 	return fmt.Errorf("the cluster was recovered without %s, whose old disk may have the only copy of %s; salvage that disk or, "+
-		"if it's gone for good, run this on a member: %s && %s", lost.Name, english.Plural(n, "message", ""),
+		"if it's gone for good, run this on a member: %s && %s", lost.Name, english.Plural(len(awaited), "message", ""),
 		phrase.ShellCommand("mailraft boundary remove", lost.Name, "--confirm", lost.Name),
 		phrase.ShellCommand("mailraft boundary readmit", lost.Name))
 }
