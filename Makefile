@@ -339,6 +339,7 @@ packages: export VERSION ?= $(RELEASE)-dev.$(COMMIT_TIME).g$(COMMIT_ID)$(if $(sh
 packages: export BUILDFLAGS ?= -trimpath
 packages: export ARCHITECTURES ?= amd64 arm64
 packages: export FORMATS ?= deb rpm tar.gz image chart
+# nfpm 2.49.2 depends on an untagged module that not every proxy serves.
 packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1
 
 ## Build packages, archives, images and the Helm chart in bin/packages. To build just one: ARCHITECTURES=amd64 FORMATS=deb.
