@@ -55,9 +55,37 @@ func (s *Server) CheckAdmission(ctx context.Context, name string, isWitness bool
 // lost, a member that a recovery left out. Once another host takes its name, the
 // cluster stops waiting for that disk and declares the mail lost.
 func (c *call) checkNothingAwaited(lost tables.FormerMember) error {
+	doubt := c.checkDisksAreSound(c.Host.Reports(c.ctx), lost.ID)
+	n, err := c.countAwaitedMessages(lost)
+	switch {
+	case err != nil:
+		return fmt.Errorf("cannot determine whether the members have all of %s's mail: %w", lost.Name, err)
+	case n > 0:
+		return fmt.Errorf("the cluster was recovered without %s, whose old disk may have the only copy of %s; salvage that disk or, "+
+			"if it's gone for good, run this on a member: %s && %s", lost.Name, english.Plural(n, "message", ""),
+			phrase.ShellCommand("mailraft boundary remove", lost.Name, "--confirm", lost.Name),
+			phrase.ShellCommand("mailraft boundary readmit", lost.Name))
+	case doubt != nil && mayHaveMail(c.view, lost):
+		return fmt.Errorf("%w, so %s's old disk may still be needed; if this lasts, run this on a member: mailraft status", doubt, lost.Name)
+	}
+	return nil
+}
+
+// mayHaveMail reports whether any message may be on lost's disk.
+func mayHaveMail(v *tables.View, lost tables.FormerMember) bool {
+	for m := range v.Messages(mail.ID{}) {
+		if lost.MayHaveContent(m) {
+			return true
+		}
+	}
+	return false
+}
+
+// countAwaitedMessages counts the messages that lost may have and no current member has.
+func (c *call) countAwaitedMessages(lost tables.FormerMember) (int, error) {
 	missing, err := c.Contents.MissingContent(c.ctx, lost.ID)
 	if err != nil {
-		return fmt.Errorf("cannot determine whether the members have all of %s's mail: %w", lost.Name, err)
+		return 0, err
 	}
 	awaited := map[mail.ID]bool{}
 	for _, m := range missing {
@@ -72,19 +100,12 @@ func (c *call) checkNothingAwaited(lost tables.FormerMember) error {
 		_, isFormer := v.FormerMember(id)
 		return !isFormer
 	}
-	for m := range v.Messages(mail.ID{}) {
-		if m.ContentLost && lost.MayHaveContent(m) && !slices.ContainsFunc(m.Holders, isCurrent) {
+	for m := range v.Lost(mail.ID{}) {
+		if lost.MayHaveContent(m) && !slices.ContainsFunc(m.Holders, isCurrent) {
 			awaited[m.ID] = true
 		}
 	}
-	if len(awaited) == 0 {
-		return nil
-	}
-
-	return fmt.Errorf("the cluster was recovered without %s, whose old disk may have the only copy of %s; salvage that disk or, "+
-		"if it's gone for good, run this on a member: %s && %s", lost.Name, english.Plural(len(awaited), "message", ""),
-		phrase.ShellCommand("mailraft boundary remove", lost.Name, "--confirm", lost.Name),
-		phrase.ShellCommand("mailraft boundary readmit", lost.Name))
+	return len(awaited), nil
 }
 
 // planReadmission plans to let a removed member's name be used with the join secret again.

@@ -93,22 +93,37 @@ func (c *call) assessReplacement(m tables.Member, t *api.Token) error {
 	// fails if one of them doesn't respond.
 	var err error
 	t.MissingContent, err = c.Contents.MissingContent(c.ctx, m.ID)
-	// While a scrub is pending, we can't be sure that the member has what it
-	// claims.
-	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
+	doubt := c.checkDisksAreSound(reports, m.ID)
 	switch {
 	case len(t.MissingContent) > 0:
 		t.Warning = fmt.Sprintf("no other member has the content of %s, including %s",
 			english.Plural(len(t.MissingContent), "message", ""), t.MissingContent[0].ID)
 	case err != nil:
 		t.Warning = fmt.Sprintf("cannot determine whether other members have all of %s's mail (%v)", m.Name, err)
-	case slices.ContainsFunc(c.view.Settings().Members, isChecking):
-		t.Warning = "another member has disk problems and has not finished checking its messages"
+	case doubt != nil:
+		t.Warning = doubt.Error()
 	default:
 		return nil
 	}
 
 	t.Warning += fmt.Sprintf(". Do not erase %s's disk. Start that member, or salvage the mail in its data directory", m.Name)
+	return nil
+}
+
+// checkDisksAreSound returns an error if a member other than the given one might
+// claim to have content that's corrupt. MissingContent doesn't read the content, so
+// it can only be trusted if no scrub was pending in reports collected before the call.
+func (c *call) checkDisksAreSound(reports api.Reports, except mail.MemberID) error {
+	for _, m := range c.view.Settings().Members {
+		report, hasResponded := reports.ByMember[m.ID]
+		switch {
+		case m.ID == except || m.RetiredAt != 0:
+		case report.Scrub.IsPending():
+			return fmt.Errorf("%s has disk problems and has not finished checking its messages", m.Name)
+		case !hasResponded:
+			return fmt.Errorf("%s has not reported on the state of its disk", m.Name)
+		}
+	}
 	return nil
 }
 

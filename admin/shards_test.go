@@ -100,6 +100,7 @@ func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 		b.Member.Refill.Missing = 1
 		b.MissingContentMessages = []api.MissingContent{{ID: id}}
 	}
+	silenceWitness := func(b *admintest.Boundary, _ mail.ID) { b.Member.Refill.Missing, b.Reported = 1, nil }
 	for name, tt := range map[string]struct {
 		do                  func(*admintest.Boundary, mail.ID)
 		order               api.TokenRequest
@@ -108,6 +109,7 @@ func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 		"m1 has all mail":              {do: func(*admintest.Boundary, mail.ID) {}},
 		"m1 fetches from another disk": {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Refill.Missing = 1 }},
 		"m1 checks after damage":       {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Scrub.Urgent = true }, isRefused: true},
+		"w1 doesn't report":            {do: silenceWitness, isRefused: true},
 		"m1 lacks a message":           {do: lackMessage, isRefused: true},
 		"consent for another member":   {do: lackMessage, order: api.TokenRequest{Confirm: "m1"}, isRefused: true},
 		"consent":                      {do: lackMessage, order: api.TokenRequest{Confirm: "m2"}, isWarned: true},
@@ -115,6 +117,7 @@ func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := admintest.NewTopology(t, pair...)
+			b.Reported = map[mail.MemberID]api.MemberReport{3: {}}
 			tt.do(b, b.AcceptOn(1, 1, 2))
 			b.Fail(2)
 
