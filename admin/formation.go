@@ -66,7 +66,8 @@ func (c *call) checkNothingAwaited(lost tables.FormerMember) error {
 			phrase.ShellCommand("mailraft boundary remove", lost.Name, "--confirm", lost.Name),
 			phrase.ShellCommand("mailraft boundary readmit", lost.Name))
 	case doubt != nil && mayHaveMail(c.view, lost):
-		return fmt.Errorf("%w, so %s's old disk may still be needed; if this lasts, run this on a member: mailraft status", doubt, lost.Name)
+		return fmt.Errorf("%w, so %s's old disk may still be needed; if this lasts, run this on a member: mailraft status",
+			doubt, lost.Name)
 	}
 	return nil
 }
