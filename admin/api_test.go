@@ -288,7 +288,8 @@ func TestChangeMessages(t *testing.T) {
 	}
 	state := func(id mail.ID) api.State { return get[api.OneMessage](t, c, "/v1/messages/"+id.String()).State }
 
-	if got := order("delete", query("state", "deferred"), api.MessageRequest{DryRun: true}); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
+	dryRun := api.MessageRequest{DryRun: true}
+	if got := order("delete", query("state", "deferred"), dryRun); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
 		t.Errorf("dry run: %+v", got)
 	}
 	if got := order("retry", query("state", "deferred"), api.MessageRequest{}); got.Count != 1 || got.Index != b.Index || state(deferred) != api.StateReady {

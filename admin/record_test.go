@@ -43,7 +43,8 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m2"}, []string{`kind=member name=m2 action=lead`}},
 		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m1"}, nil}, // already the leader
 		{"/v1/queues/suspend", api.QueueRequest{ChangeRequest: by, Keys: []mail.QueueKey{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
-		{"/v1/directory", api.DirectoryRequest{By: "root", DryRun: true, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
+		{"/v1/directory", api.DirectoryRequest{By: "root", DryRun: true,
+			Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
 	} {
 		out.Reset()
 		post[any](t, c, tt.path, nil, tt.body)

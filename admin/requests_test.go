@@ -232,7 +232,8 @@ func TestActivate(t *testing.T) {
 		t.Errorf("polled: %+v", got)
 	}
 	// Another activation before the first request has sent anything includes all of its mail.
-	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("0"), DryRun: true})
+	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil,
+		api.ActivateRequest{Copy: "a", DataThrough: moment("0"), DryRun: true})
 	if again.Start != a.Start || again.Plan.Sent != 2 || !strings.HasSuffix(again.StartReason, "including mail still pending from an earlier activation") {
 		t.Errorf("taken over: %+v %+v", again, again.Plan)
 	}
@@ -243,7 +244,8 @@ func TestActivate(t *testing.T) {
 	second := ok
 	second.Recipient = 1
 	b.Report(m.ID, ok, second)
-	again = post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("1h"), DryRun: true})
+	again = post[api.Activation](t, c, "/v1/databases/DB1/activate", nil,
+		api.ActivateRequest{Copy: "a", DataThrough: moment("1h"), DryRun: true})
 	if again.Plan.Sent != 2 || again.Plan.Matched != 4 {
 		t.Errorf("restored: %+v", again.Plan)
 	}

@@ -18,7 +18,8 @@ func addPendingDSNs(w *world, change ...func(*Job)) {
 		j.Destination = Destination{Key: mail.DSNQueue}
 		j.EnvelopeID = "QQ1"
 		j.PendingDSNs = []PendingDSN{
-			{Index: 0, Address: "a@example.test", DSN: mail.DSNParams{Notify: mail.NotifySuccess, ORCPT: "rfc822;A@example.org"}, Event: mail.NotifySuccess,
+			{Index: 0, Address: "a@example.test", DSN: mail.DSNParams{Notify: mail.NotifySuccess, ORCPT: "rfc822;A@example.org"},
+				Event: mail.NotifySuccess,
 				Reply: mail.Reply{Code: 250, Enhanced: "2.1.5", Text: "saved"}, Remote: "mbox", LastAttempt: now()},
 			{Index: 3, Address: "b@elsewhere.test", Event: mail.NotifySuccess, Relayed: true},
 			{Index: 1, Address: "c@example.test", Event: mail.NotifyDelay},

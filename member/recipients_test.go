@@ -151,7 +151,8 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	// Without the other member, this one can't tell whether the recipient has been
 	// added to the directory.
 	server = newMailboxes(t, "anna")
-	moved := h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
+	copies := []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}
+	moved := h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: copies})
 	// If it asked the empty server instead, it would doubt the rejection for an hour.
 	if err := h.members[1].WaitApplied(h.ctx, moved.Index); err != nil {
 		t.Fatal(err)

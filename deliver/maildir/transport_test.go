@@ -22,7 +22,8 @@ func (readSeekNopCloser) Close() error { return nil }
 func newAttempt(dir string, to ...string) *deliver.Attempt {
 	a := &deliver.Attempt{
 		ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org", Accepted: 1e12, EnvelopeRecipients: to,
-		Trace: mail.Trace{By: "m1.example.test"}, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), Destination: deliver.Destination{Addr: "maildir:" + dir},
+		Trace: mail.Trace{By: "m1.example.test"}, Header: []byte("X-Mailraft-Resubmit: 9\r\n"),
+		Destination:    deliver.Destination{Addr: "maildir:" + dir},
 		Open:           func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(hello))}, nil },
 		BeginFinalStep: func() error { return nil },
 	}
