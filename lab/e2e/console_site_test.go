@@ -59,7 +59,7 @@ func (s *reportingSite) report(copy string, m *loopback.Member, usual api.Server
 // reporting as a site, develop problems and finally fail over.
 func TestConsoleShowsSite(t *testing.T) {
 	params := map[string]string{"failover-after": "5s", "unresponsive-primary-timeout": "3s"}
-	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, Params: params})
+	b := startWithOptions(t, loopback.Options{Dir: dirForPictures(t), Members: 2, Witness: true, Params: params})
 	m1, m2 := b.Members[0], b.Members[1]
 	first, second := startMaildirServer(t, "127.0.0.1"), startMaildirServer(t, "127.0.0.1")
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+first.addr, "--copy", "b=lmtp://"+second.addr)
