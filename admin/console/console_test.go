@@ -468,6 +468,10 @@ func TestALinkCannotOpenTheEventStream(t *testing.T) {
 }
 
 func TestEventStreamSendsOnlyWhatHasChanged(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for several page updates")
+	}
+
 	c := startConsole(t)
 	_, page := c.get(c.base + "/")
 	live := regexp.MustCompile(`data-live-url="([^"]+)"`).FindStringSubmatch(page)
@@ -501,6 +505,10 @@ func TestEventStreamSendsOnlyWhatHasChanged(t *testing.T) {
 
 // Members log every search, because tracking records are personal data.
 func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for several page updates")
+	}
+
 	c := startConsole(t)
 	for _, path := range []string{"/messages?q=anna@sender.test", "/queues/suspend?key=db/DB1"} {
 		_, page := c.get(c.base + path)

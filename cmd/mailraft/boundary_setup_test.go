@@ -89,6 +89,10 @@ func relayAfter(t *testing.T, drops int32, addr string) (string, *atomic.Int32) 
 }
 
 func TestUnattendedSetup(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts two clusters and waits for retries")
+	}
+
 	b, addr := startCluster(t)
 	other, otherAddr := startCluster(t)
 	token, err := b.CLI(t.Context(), "boundary", "token", "-o", "id")

@@ -91,6 +91,10 @@ func TestDisconnectFailsEarlyIfMailIsStuckInPostfix(t *testing.T) {
 // If mail is submitted between two runs, the second must not start a Postfix that
 // would store it in mailboxes that are no longer replicated.
 func TestRepeatedDisconnectDoesNotDeliverToTheRemovedCopy(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
+
 	for _, tt := range []struct {
 		name          string
 		queued        int    // in the members, once the first run has stopped Postfix

@@ -16,6 +16,10 @@ import (
 
 // This test runs in real time because recent ctimes aren't trusted.
 func TestMovingADirectoryOutOfTheSpoolDropsItsCopies(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for ctimeGranularity")
+	}
+
 	scripts := map[string]string{
 		"the queue is put away":      "mv postfix/deferred spam && mkdir -p postfix/deferred/A",
 		"a part of it is put away":   "mv postfix/deferred/A spam",

@@ -147,6 +147,10 @@ func TestDoveadmCrashDoesNotCauseAFailover(t *testing.T) {
 }
 
 func TestFirewallIsReloaded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for firewallGracePeriod")
+	}
+
 	w := replaceProgram(t, "nft", `if [ "$1" = -f ]; then cp "$2" $dir/loaded; else cat $dir/loaded; fi`)
 	c := &firewallCheck{Watchdog: w}
 

@@ -264,6 +264,10 @@ func TestFullProjectQuotaIsNotAFullDisk(t *testing.T) {
 }
 
 func TestHangingUserLookupFailsOnlyOneProbe(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for usersTimeout")
+	}
+
 	w := replaceProgram(t, "doveadm", `case "$*" in *anna) exec sleep 600 ;; esac`)
 	p := newUserProbe(w)
 	p.state.Known = []knownUser{{Name: "anna"}, {Name: "ben"}}
