@@ -92,7 +92,7 @@ func TestDisconnectFailsEarlyIfMailIsStuckInPostfix(t *testing.T) {
 // would store it in mailboxes that are no longer replicated.
 func TestRepeatedDisconnectDoesNotDeliverToTheRemovedCopy(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipping slow test in short mode")
+		t.Skip("waits between checks of the Postfix queue")
 	}
 
 	for _, tt := range []struct {

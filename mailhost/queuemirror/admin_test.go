@@ -17,7 +17,7 @@ import (
 // This test runs in real time because recent ctimes aren't trusted.
 func TestMovingADirectoryOutOfTheSpoolDropsItsCopies(t *testing.T) {
 	if testing.Short() {
-		t.Skip("waits for ctimeGranularity")
+		t.Skip("waits for minAge three times")
 	}
 
 	scripts := map[string]string{
