@@ -94,7 +94,9 @@ var postfixAdminPackages = strings.Fields(`dbconfig-no-thanks postfix postfix-my
 	dovecot-mysql dovecot-sieve dovecot-managesieved mariadb-server opendkim opendkim-tools opendmarc spamassassin spamd spamc nginx php-fpm
 	php-mysql php-mbstring php-imap php-cli certbot python3-certbot-nginx acl rsyslog cron ssl-cert ca-certificates curl`)
 
-var postfixAdminDownloads = append([]string{"postfixadmin", "spamass-milter"}, postfixAdminPackages...)
+// SpamAssassin needs either curl or libwww-perl. The playbook doesn't copy curl,
+// so apt picks libwww-perl on a new server.
+var postfixAdminDownloads = append([]string{"postfixadmin", "spamass-milter", "libwww-perl"}, postfixAdminPackages...)
 
 func (p *playbookSite) buildPostfixAdminServer() {
 	p.prepareFreshHost("host1", postfixAdminDownloads...)
