@@ -119,7 +119,7 @@ SOAKTIME ?= 1h
 # (or STEPS=all), and runs FORMATIONS seeds with several faults each.
 ## Simulate a cluster in virtual time, with disk, network and clock failures.
 sim:
-	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$' ./simulation
+	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 1h -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$' ./simulation
 	SIM_STEPS=$(STEPS) SIM_FORMATIONS=$(FORMATIONS) go -C lab test -count=1 -timeout 3h -v -run TestFormation ./simulation
 
 ## Run sim for SOAKTIME=1h, then growth with five million messages. Takes hours and 75 GB.
