@@ -221,6 +221,31 @@ func TestDovecotSyncRenamesAFolderWhoseSubfolderHasArrivedFirst(t *testing.T) {
 	b.expectVisible("1 Go", "2 Go/Tools", "3 Go")
 }
 
+// A push can leave an empty folder on the passive server where the active one
+// only has the parent of other folders. The next push must delete it.
+func TestDovecotSyncDeletesAnEmptyParentOnThePassiveServer(t *testing.T) {
+	t.Parallel()
+	a, b := startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
+	a.save("Lists/Go", 1, firstDelivery, "\ntext\n")
+	a.mustSync(b)
+
+	a.save("INBOX", 2, firstDelivery, "\ntext\n")
+	createParent := fmt.Sprintf(`case " $* " in *" sync "*) if mkdir %s/once 2>/dev/null; then
+		/usr/bin/doveadm "$@"; result=$?
+		/usr/bin/doveadm -c %s mailbox create -u ann Lists; exit $result; fi;; esac`, a.dir, b.config())
+	if out, err := a.sync(b, createParent); err != nil {
+		t.Fatalf("%v:\n%s", err, out)
+	}
+
+	a.save("INBOX", 3, firstDelivery, "\ntext\n")
+	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
+		t.Errorf("want no warning, got %v:\n%s", err, out)
+	}
+	if onA, onB := a.listState("ann"), b.listState("ann"); !slices.Equal(onA, onB) {
+		t.Errorf("the passive server has\n%q\nwant\n%q", onB, onA)
+	}
+}
+
 // missDeletion returns a script for syncPeer.sync. Just before the first full
 // push, the script deletes message 2 from a folder and discards the log of that
 // deletion. doveadm then assigns a new UID to the passive server's copy.
