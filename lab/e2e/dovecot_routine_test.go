@@ -236,6 +236,9 @@ func TestDovecotSyncDeletesAnEmptyParentOnThePassiveServer(t *testing.T) {
 	if out, err := a.sync(b, createParent); err != nil {
 		t.Fatalf("%v:\n%s", err, out)
 	}
+	if slices.Equal(a.listState("ann"), b.listState("ann")) {
+		t.Fatal("the push left no extra folder")
+	}
 
 	a.save("INBOX", 3, firstDelivery, "\ntext\n")
 	if out, err := a.sync(b, ""); err != nil || strings.Contains(out, "[WARN]") {
