@@ -41,6 +41,7 @@ func createBoundary(t *tables.Tx, c command.Found) command.Result {
 	b.Generation = 1
 	b.Created = t.Now()
 	b.AwaitsSettings = c.AwaitsSettings
+	b.Format = c.Format
 	t.PutBoundary(b)
 	t.PutMember(resetFirstMember(c.First, t.Now()))
 	openIfEnoughVoters(t)

@@ -188,18 +188,24 @@ func (s *script) change(a args) command.MemberChange {
 		Addr: a.get("addr", ""), Site: a.get("site", "")}
 }
 
-// found creates a cluster. Every key other than boundary sets a parameter.
+// found creates a cluster. Every key other than boundary and format sets a parameter.
 //
-//	found m1 boundary=b1 NAME=VALUE
+//	found m1 boundary=b1 format=1 NAME=VALUE
 func (s *script) found(a args) string {
 	id := s.member(a.word(0))
 	f := command.Found{Boundary: a.get("boundary", "b1"), Name: "test", First: tables.Member{ID: id, Name: a.word(0), Addr: "a"}, Set: map[string]string{}}
+	f.Format = s.initialFormat(a)
 	for _, p := range a.pairs {
-		if p[0] != "boundary" {
+		if p[0] != "boundary" && p[0] != "format" {
 			f.Set[p[0]] = p[1]
 		}
 	}
 	return s.apply(command.KindCreate, f)
+}
+
+// initialFormat returns the format argument, which defaults to the newest format.
+func (s *script) initialFormat(a args) uint64 {
+	return uint64(s.int(a.get("format", strconv.Itoa(Format))))
 }
 
 func (s *script) configuration(a args) string {
@@ -208,9 +214,9 @@ func (s *script) configuration(a args) string {
 }
 
 // threeMembers creates a three-member cluster. Arguments such as m1=west assign
-// members to sites.
+// members to sites, and format=1 starts it in an older format.
 func (s *script) threeMembers(a args) string {
-	s.boundary()
+	s.boundaryInFormat(s.initialFormat(a))
 	for i := range 3 {
 		if site := a.get("m"+strconv.Itoa(i+1), ""); site != "" {
 			s.must(command.KindMemberUp, command.MemberChange{Member: mail.MemberID(i + 1), Addr: "a", Site: site})

@@ -17,9 +17,12 @@ import (
 // administrator's request. Until then, the leader rejects entries in the new
 // format (see Admit), so the upgrade can still be rolled back. The cluster's
 // format never decreases, and a release that doesn't support it won't start.
+//
+// A new cluster starts in its founder's newest format. A recovery or a restore
+// keeps the format of the state, so neither rules out a rollback.
 
 // Format is the newest format that this release supports.
-const Format = 1
+const Format = 2
 
 // formatByKind maps each kind added after format 1 to the format that
 // introduced it.

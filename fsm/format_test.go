@@ -51,6 +51,18 @@ func TestAdmit(t *testing.T) {
 	}
 }
 
+// Release 0.9.0 founds a cluster without a format. Replaying its log must leave
+// the field unset, or the state's hash would differ from that release's.
+func TestFoundSetsTheFormat(t *testing.T) {
+	for _, format := range []uint64{0, Format} {
+		m := newMachine(t)
+		m.boundaryInFormat(format)
+		if got := m.f.Settings().Boundary.Format; got != format {
+			t.Errorf("founded with format %d, but the state has %d", format, got)
+		}
+	}
+}
+
 // If a parameter didn't declare its format, upgraded members would accept it
 // while older ones rejected it, and their states would diverge.
 func TestParametersNameTheirFormat(t *testing.T) {

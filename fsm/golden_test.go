@@ -144,6 +144,7 @@ var extended = []struct {
 	{command.KindAccept, "accept-dsn", command.Accept{Submission: goldenWithDSN()}},
 	{command.KindMemberAdd, "member-add-expected", command.MemberAdd{Member: goldenMember,
 		Expected: &command.ExpectedMember{Fingerprint: "0123456789abcdef", Replace: m1, Witness: true}}},
+	{command.KindCreate, "found-format", command.Found{Boundary: "b1", Name: "test", CA: []byte{1}, CAKey: []byte{2}, First: goldenMember, Format: 2}},
 	{command.KindToken, "token-reason", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3, By: "op", Reason: "new host"}},
 }
 

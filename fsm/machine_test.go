@@ -206,7 +206,13 @@ func (m *machine) row(id mail.ID) *tables.Message {
 // boundary creates a cluster with three running members, a domain and the database DB1.
 func (m *machine) boundary() {
 	m.t.Helper()
-	m.must(command.KindCreate, command.Found{Boundary: "b", Name: "test", First: tables.Member{ID: m1, Name: "m1", Addr: "a1"}})
+	m.boundaryInFormat(Format)
+}
+
+// boundaryInFormat is like boundary, but starts in the given format.
+func (m *machine) boundaryInFormat(format uint64) {
+	m.t.Helper()
+	m.must(command.KindCreate, command.Found{Boundary: "b", Name: "test", First: tables.Member{ID: m1, Name: "m1", Addr: "a1"}, Format: format})
 	m.voters([]mail.MemberID{m1, m2, m3}, nil)
 	m.must(command.KindToken, command.TokenAdd{Role: "member", Until: m.now.Add(time.Hour), Uses: 9})
 	m.must(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: m2, Name: "m2"}})

@@ -39,9 +39,9 @@ type world struct {
 	active  map[string]uint64 // activation numbers by database
 }
 
-func newWorld(t testing.TB, seed uint64) *world {
+func newWorld(t testing.TB, seed, format uint64) *world {
 	w := &world{machine: newMachine(t), rng: rand.New(rand.NewPCG(seed, 7)), joined: 3, kept: map[mail.ID]mail.Time{}, seen: map[mail.ID]*tables.Message{}, settled: map[string]string{}, active: map[string]uint64{}}
-	w.boundary()
+	w.boundaryInFormat(format)
 	w.must(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1m", "message-expiration-timeout": "1m"}})
 	group := func(name string, n int, also ...string) directory.Group {
 		g := directory.Group{Address: name + "@example.test", Members: also}
@@ -658,11 +658,19 @@ func TestRandomCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	for _, seed := range []uint64{1, 11, 16} {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+	const steps = 1000
+	for _, c := range []struct{ seed, firstFormat, lastFormat uint64 }{
+		{seed: 1, firstFormat: Format, lastFormat: Format},
+		{seed: 11, firstFormat: 1, lastFormat: Format},
+		{seed: 16, firstFormat: 1, lastFormat: 1},
+	} {
+		t.Run(fmt.Sprint(c.seed), func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, seed)
-			for n := range 1000 {
+			w := newWorld(t, c.seed, c.firstFormat)
+			for n := range steps {
+				if n == steps/2 && c.lastFormat != c.firstFormat {
+					w.must(command.KindUseFormat, command.UseFormat{Format: c.lastFormat})
+				}
 				w.step()
 				w.checkPromises()
 				w.checkTransitions()
@@ -676,6 +684,9 @@ func TestRandomCommands(t *testing.T) {
 						t.Fatal("state differs after a crash")
 					}
 				}
+			}
+			if got := w.f.Settings().Boundary.Format; got != c.lastFormat {
+				t.Errorf("the cluster ended in format %d, want %d", got, c.lastFormat)
 			}
 			if len(w.ids) < 25 {
 				t.Errorf("only %d messages were created; the commands cover too few cases", len(w.ids))

@@ -23,7 +23,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 	const minAnnounced, maxSeeds = 50, 30
 	announced := 0
 	for seed := uint64(1); seed <= maxSeeds && announced < minAnnounced; seed++ {
-		w, known := newWorld(t, seed), map[attempt]bool{}
+		w, known := newWorld(t, seed, Format), map[attempt]bool{}
 		primary := w.f.Settings().Members[0].ID
 		for range 1000 {
 			w.step()

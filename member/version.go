@@ -11,14 +11,14 @@ import (
 )
 
 // nextRelease is the current or upcoming release. The Makefile parses this line.
-const nextRelease = "0.9.0"
+const nextRelease = "0.10.0"
 
 // packaged is the version of a packaged build, set with -ldflags "-X
-// MODULE/member.packaged=0.9.0". It's empty in other builds.
+// MODULE/member.packaged=0.10.0". It's empty in other builds.
 var packaged string
 
 // Version is the version of this binary. Development versions look like
-// 0.9.0-dev.20261226143000.g2c7ac628. They sort by commit time, and before the
+// 0.10.0-dev.20261226143000.g2c7ac628. They sort by commit time, and before the
 // release itself (semver.org, item 11).
 var Version = cmp.Or(packaged, nextRelease+"-dev"+commitSuffix())
 

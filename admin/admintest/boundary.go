@@ -77,6 +77,13 @@ func New(t *testing.T) *Boundary {
 	return NewTopology(t, 1, 1, 1)
 }
 
+// NewInFormat is like New, but the cluster starts in the given log entry format
+// instead of the newest, as it would if an earlier release had created it.
+func NewInFormat(t *testing.T, format uint64) *Boundary {
+	t.Helper()
+	return newBoundary(t, format, []int{1, 1, 1})
+}
+
 // Witness can be passed to NewTopology in place of a shard number.
 const Witness = 0
 
@@ -88,6 +95,11 @@ const Witness = 0
 // The members have IDs 1, 2, … and are named m1, m2, …, except that the witness
 // is named w1.
 func NewTopology(t *testing.T, shards ...int) *Boundary {
+	t.Helper()
+	return newBoundary(t, fsm.Format, shards)
+}
+
+func newBoundary(t *testing.T, format uint64, shards []int) *Boundary {
 	t.Helper()
 	b := &Boundary{t: t, fs: vfs.NewMem(), Now: Start, Content: map[mail.ContentID]string{}}
 	b.open()
@@ -106,7 +118,7 @@ func NewTopology(t *testing.T, shards ...int) *Boundary {
 	b.LeaderView = api.LeaderView{TimeTrusted: true, Progress: []api.MemberProgress{{ID: M2, AppliedIndex: 97}, {ID: M3, AppliedIndex: 96}}}
 	b.Checks = []api.Check{{Name: "quorum", OK: true}, {Name: "disk", OK: true}}
 
-	b.createBoundary(shards)
+	b.createBoundary(format, shards)
 	return b
 }
 
@@ -142,11 +154,12 @@ func (b *Boundary) SetVoters(n int) {
 
 // createBoundary commits the commands that found the cluster, add and start its
 // members, and set up DB1 and example.test.
-func (b *Boundary) createBoundary(shards []int) {
+func (b *Boundary) createBoundary(format uint64, shards []int) {
 	b.Must(command.KindCreate, command.Found{
 		Boundary: "b1",
 		Name:     "test",
 		First:    tables.Member{ID: M1, Name: "m1", Addr: "127.0.0.1:1", Site: "north"},
+		Format:   format,
 	})
 
 	b.SetVoters(len(shards))

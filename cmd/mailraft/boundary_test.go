@@ -139,7 +139,8 @@ func (b *testBoundary) rates(minutes int) api.Rates {
 }
 
 func (b *testBoundary) bootstrap() {
-	b.must(command.KindCreate, command.Found{Boundary: "b1", Name: "test", CA: []byte("oldpin"), First: tables.Member{ID: m1, Name: "m1"}})
+	b.must(command.KindCreate, command.Found{Boundary: "b1", Name: "test", CA: []byte("oldpin"), First: tables.Member{ID: m1, Name: "m1"},
+		Format: fsm.Format})
 	var c raft.Configuration
 	for _, id := range []mail.MemberID{m1, m2, m3} {
 		c.Servers = append(c.Servers, raft.Server{ID: raft.ServerID(id.String()), Address: "x"})

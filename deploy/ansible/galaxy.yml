@@ -1,7 +1,7 @@
 ---
 namespace: mailraft
 name: deploy
-version: 0.9.0
+version: 0.10.0
 readme: README.md
 description: Install a mailraft pair or a standalone cluster on Debian
 authors: [mailraft maintainers]

@@ -20,6 +20,8 @@ type Found struct {
 	// AwaitsSettings makes the cluster wait for a SettingsFile command before
 	// it accepts mail.
 	AwaitsSettings bool `cbor:"85,keyasint,omitempty"`
+	// Format is the log entry format that the cluster starts in. Zero means 1.
+	Format uint64 `cbor:"7,keyasint,omitempty" format:"2"`
 }
 
 // TermStart is a new leader's first command. Until it has been applied, the

@@ -89,7 +89,7 @@ var (
 	// format. It tries to use that format from startup, and logs a message once
 	// the cluster accepts it.
 	NextRelease = []Edit{
-		{"fsm/format.go", "const Format = 1", "const Format = 2"},
+		{"fsm/format.go", "const Format = 2", "const Format = 3"},
 		{"fsm/nextkind.go", "", nextKindFile},
 		{"member/member.go", "\tm.work.Go(m.publishSettings)\n", "\tm.work.Go(m.publishSettings)\n\tm.work.Go(m.proposeNext)\n"},
 		{"member/nextentry.go", "", nextEntryFile},

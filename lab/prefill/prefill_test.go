@@ -42,7 +42,7 @@ func createBoundary(t *testing.T, dir string) {
 		command.SetTimestamp(e, mail.At(time.Now()))
 		add(raft.LogCommand, e)
 	}
-	entry(command.KindCreate, command.Found{Boundary: "b", Name: "test", First: tables.Member{ID: 1, Name: "m1", Addr: "a1"}})
+	entry(command.KindCreate, command.Found{Boundary: "b", Name: "test", First: tables.Member{ID: 1, Name: "m1", Addr: "a1"}, Format: fsm.Format})
 	var c raft.Configuration
 	for _, id := range []mail.MemberID{1, 2, 3} {
 		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(id.String()), Address: raft.ServerAddress("a" + id.String())})

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
+	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
@@ -287,10 +288,11 @@ func (w *world) createBoundary() error {
 	if err != nil {
 		return err
 	}
+	found := command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters(), Format: fsm.Format}
 	db := command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://mailbox:24"}}}
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	steps := []func() error{
-		w.step(command.KindCreate, command.Found{Boundary: boundaryName, Name: boundaryName, First: first.row(), Set: w.parameters()}),
+		w.step(command.KindCreate, found),
 		w.step(command.KindDatabase, db),
 		w.step(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}}),
 	}

@@ -62,6 +62,7 @@ func Init(c config.Config, boundaryName string, overrides map[string]string) (*d
 		CAKey:    f.CAKey,
 		First:    f.Row,
 		Set:      overrides,
+		Format:   fsm.Format,
 
 		AwaitsSettings: c.SettingsFile != "",
 	})
@@ -134,7 +135,7 @@ func checkParameters(overrides map[string]string) error {
 		if !ok {
 			return fmt.Errorf("unknown parameter %q", name)
 		}
-		if def.SinceFormat > 1 { // needs a newer log entry format than new clusters start with
+		if def.SinceFormat > 1 { // the initial parameters are set before the cluster's format takes effect
 			return fmt.Errorf("%s: can only be set once the cluster is running: %s",
 				name, phrase.ShellCommand("mailraft config set", name+"="+text))
 		}

@@ -197,7 +197,8 @@ func (c certifiedConn) PeerCertificates() []*x509.Certificate { return []*x509.C
 // stop the member until an operator intervenes.
 func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 	present, stolen := porttest.New(t, "b1"), porttest.New(t, "b1")
-	found, err := command.Encode(command.KindCreate, command.Found{Boundary: "b1", First: tables.Member{ID: 1}, CA: present.CA.Cert()})
+	found, err := command.Encode(command.KindCreate, command.Found{Boundary: "b1", First: tables.Member{ID: 1}, CA: present.CA.Cert(),
+		Format: fsm.Format})
 	if err != nil {
 		t.Fatal(err)
 	}
