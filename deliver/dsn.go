@@ -231,7 +231,7 @@ func (d *Deliverer) storeDSN(j *Job, n *dsn.Notification, whole bool) (s *mail.S
 
 	return &mail.Submission{
 		Content:  content,
-		Envelope: mail.Envelope{Recipients: []string{n.To}, UTF8: written.UTF8, EightBit: written.EightBit},
+		Envelope: mail.Envelope{Recipients: []string{n.To}, Relay: j.IsOwn, UTF8: written.UTF8, EightBit: written.EightBit},
 		Trace:    mail.Trace{Helo: d.Host, Address: "127.0.0.1", By: d.Host, Protocol: "local"},
 		Fields:   written.Fields,
 		Primary:  d.Self,

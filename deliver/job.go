@@ -62,10 +62,29 @@ type Job struct {
 	// RetryRejected is the next hop's setting; see Holds.
 	RetryRejected bool
 
+	IsDSN bool // one of our own DSNs
+	// IsOwn is set for mail from one of our own clients, and for DSNs to them.
+	// Everything else can be caused by outsiders.
+	IsOwn bool
+	// BounceIsBlocked is set if the sender couldn't be told while Destination is
+	// failing: a bounce has no route or needs the same server, or the job is a DSN
+	// itself. Like Outlook, it may be unset unless the job is for a smart host or
+	// is about to expire.
+	BounceIsBlocked bool
+	Outlook         Outlook
+
 	// The remaining fields are only set for resubmissions.
 	ResubmitRequest uint64    // number of the resubmit request; zero for ordinary deliveries
 	RequestedAt     mail.Time // when the request was created
 	AllowDuplicates bool      // store the message even if the mailbox already has it
+}
+
+// Outlook describes how other mail has been faring at a job's destination, on
+// all members.
+type Outlook struct {
+	HasWorked  bool // it has accepted mail since the job was last deferred
+	IsStalled  bool // a next hop keeps failing for several messages, and accepts none
+	RejectsAll bool // a smart host seems to be rejecting our account
 }
 
 // AlertSender is the sender of a DSN or alert for servers that reject the null
@@ -105,6 +124,9 @@ type Recipient struct {
 	// BaseAddress is the user's address, if Address is a subaddress under its
 	// domain's delimiters.
 	BaseAddress string
+	// IsFirst is set if no earlier recipient of the message is pending at this
+	// destination.
+	IsFirst bool
 	// Held is set if this next hop has rejected the recipient, and we kept it
 	// queued (see Job.Holds). It stays set if later attempts fail in other ways.
 	Held bool
@@ -143,11 +165,7 @@ func (r *Recipient) Mailbox() string {
 	if r.BaseAddress != "" {
 		return r.BaseAddress
 	}
-	plus, at := strings.IndexByte(r.Address, '+'), strings.LastIndexByte(r.Address, '@')
-	if plus <= 0 || plus > at {
-		return r.Address
-	}
-	return r.Address[:plus] + r.Address[at:]
+	return mail.WithoutDetail(r.Address)
 }
 
 // PendingDSN is a success, delay or group expansion that the sender hasn't been

@@ -100,7 +100,7 @@ func (d *Deliverer) chargeRate(f *flight, recipients int) {
 	if f.startedLocalClock.After(p.lastStart) {
 		p = pace{lastStart: f.startedLocalClock}
 	}
-	size := cmp.Or(f.hop.MaxRecipients, maxRecipients)
+	size := cmp.Or(f.hop.MaxRecipients, SmartHostRecipients)
 	p.transactions += (recipients + size - 1) / size
 	d.paces[f.hop.Key()] = p
 	d.Kick() // so that the loop learns when the next delivery can start

@@ -2,49 +2,116 @@ package deliver
 
 import (
 	"slices"
+	"strings"
 
 	"mailraft/internal/mail"
 )
 
 // A provider rejects all mail with a 5xx reply once an account is suspended or
-// has reached its daily limit. The bounces take the same route, so nobody gets
-// them. This file tells such rejections from those of a single recipient, and
-// holds the mail if the next hop has RetryRejected.
+// has reached its daily limit. The bounces often take the same route, so nobody
+// would get them. This file tells such rejections from those of a single
+// recipient or message, and holds the mail in the queue instead.
 
-// finalStatuses blame the recipient's address, or the message's size or form
-// (RFC 3463). They must match exactly, because Microsoft reports account limits
-// as 5.1.90 and 5.2.0.
-var finalStatuses = []string{"5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.3", "5.3.4", "5.6.7"}
+// These statuses (RFC 3463) must match exactly, because Microsoft reports account
+// limits as 5.1.90 and 5.2.0.
+var (
+	// addressStatuses blame the recipient's address.
+	addressStatuses = []string{"5.1.1", "5.1.2", "5.1.3", "5.1.5", "5.1.6", "5.1.10"}
+	// sizeStatuses blame the message's size.
+	sizeStatuses = []string{"5.2.3", "5.3.4"}
+	// mailboxStatuses, at RCPT, usually mean a disabled or full mailbox.
+	mailboxStatuses = []string{"5.2.1", "5.2.2"}
+	// vagueStatuses, including none at all, are given at RCPT both for an unknown
+	// mailbox and for a blocked account.
+	vagueStatuses = []string{"", "5.0.0", "5.1.0", "5.1.4", "5.4.1", "5.4.4", "5.5.0"}
+	// quotaStatuses are Google's and Microsoft's sending limits. Unlike other
+	// rejections, an outsider can't provoke them with a message's content.
+	quotaStatuses = []string{"5.4.5", "5.1.90", "5.7.233"}
+)
 
-// ambiguousStatuses are the other statuses, including none at all, that servers
-// commonly give at RCPT for an unknown, disabled or full mailbox.
-var ambiguousStatuses = []string{"", "5.0.0", "5.1.0", "5.1.4", "5.2.1", "5.2.2", "5.4.1", "5.4.4", "5.5.0"}
-
-func mayConcernAccount(r mail.Reply) bool {
-	return r.Permanent() && !slices.Contains(finalStatuses, r.Enhanced)
+// MayConcernAccount reports whether r is a permanent rejection that doesn't
+// clearly blame the recipient's address, or the message's size or form.
+func MayConcernAccount(r mail.Reply) bool {
+	isTooLarge := slices.Contains(sizeStatuses, r.Enhanced) || r.Code == 552 && r.Enhanced == ""
+	isMalformed := strings.HasPrefix(r.Enhanced, "5.6.")
+	return r.Permanent() && !slices.Contains(addressStatuses, r.Enhanced) && !isTooLarge && !isMalformed
 }
 
-// Holds reports whether j stays queued if its next hop rejects it with r. Mail
-// with the null sender doesn't, because some providers never accept it.
+// mayRejectAddress reports whether r, the reply in res, could mean that the
+// recipient's mailbox is unknown, disabled or full.
+func mayRejectAddress(res RecipientResult, r mail.Reply) bool {
+	isPlausible := slices.Contains(mailboxStatuses, r.Enhanced) || slices.Contains(vagueStatuses, r.Enhanced)
+	return r.Permanent() && (slices.Contains(addressStatuses, r.Enhanced) || isPlausible && !res.RejectsMessage)
+}
+
+// Holds reports whether j can stay queued if its next hop rejects it with r.
 func (j *Job) Holds(r mail.Reply) bool {
-	return j.RetryRejected && !j.NullSender && mayConcernAccount(r)
-}
-
-// holdRejected turns res into a deferral if j holds its rejection.
-func holdRejected(j *Job, res *RecipientResult) {
-	if j.Holds(res.Rejection) {
-		res.Reply = *mail.Replyf(451, "4.7.0", "held after rejection: %s", res.Rejection.String())
-		res.held = true
-	}
-}
-
-// blameOf returns what res says about our account at j's smart host.
-func blameOf(j *Job, res RecipientResult) mail.Blame {
 	switch {
-	case !j.ToSmartHost || j.NullSender || !mayConcernAccount(res.Rejection):
-		return 0
-	case !res.RejectsMessage && slices.Contains(ambiguousStatuses, res.Rejection.Enhanced):
-		return mail.BlameUnclear
+	case !MayConcernAccount(r):
+		return false
+	case j.alwaysHolds():
+		return true
+	case !j.ToSmartHost || !j.BounceIsBlocked:
+		return false
 	}
-	return mail.BlameAccount
+	// Spam that we forward must not pile up in the queue, so an outsider's mail
+	// needs better evidence that the account is at fault.
+	return j.IsOwn || j.Outlook.RejectsAll || slices.Contains(quotaStatuses, r.Enhanced)
+}
+
+// alwaysHolds reports whether RetryRejected applies to j. It doesn't to the null
+// sender, which some providers never accept.
+func (j *Job) alwaysHolds() bool { return j.RetryRejected && !j.NullSender }
+
+// holdRejected turns the rejections that j holds into deferrals.
+//
+// A reply that may only mean "unknown recipient" isn't held once we've seen the
+// server accept other mail, in this attempt or since the previous one. Asking it
+// with a callout instead would look like address harvesting.
+func holdRejected(j *Job, results []RecipientResult) {
+	anyAccepted := slices.ContainsFunc(results, func(res RecipientResult) bool { return res.Reply.Code/100 == 2 })
+	for i := range results {
+		res := &results[i]
+		isServerWorking := anyAccepted || j.Recipients[i].Held && j.Outlook.HasWorked
+		isUnknown := isServerWorking && mayRejectAddress(*res, res.Rejection) && !j.alwaysHolds()
+		if j.Holds(res.Rejection) && !isUnknown {
+			res.Reply = *mail.Replyf(451, "4.7.0", "held after rejection: %s", res.Rejection.String())
+			res.held = true
+		}
+	}
+}
+
+// blameOf returns what res says about our account at j's smart host. It only
+// blames one recipient of each message, so that it takes several messages to
+// raise a warning.
+func blameOf(j *Job, r Recipient, res RecipientResult) mail.Blame {
+	status := res.Rejection.Enhanced
+	switch {
+	case !j.ToSmartHost || j.NullSender || !r.IsFirst || !MayConcernAccount(res.Rejection):
+		return 0
+	case !j.IsOwn && !slices.Contains(quotaStatuses, status): // or outsiders could get their mail held; see Holds
+		return 0
+	case !mayRejectAddress(res, res.Rejection):
+		return mail.BlameAccount
+	case slices.Contains(mailboxStatuses, status): // one full mailbox can reject any number of messages
+		return 0
+	}
+	return mail.BlameUnclear
+}
+
+// outlastsExpiry reports whether j must stay queued however old it is, given an
+// attempt's results. If its whole destination is failing and its bounce is
+// blocked too, expiring it would only lose it.
+func outlastsExpiry(j *Job, results []RecipientResult) bool {
+	switch {
+	case !j.BounceIsBlocked:
+		return false
+	case j.Outlook.IsStalled || j.Outlook.RejectsAll || slices.ContainsFunc(results, RecipientResult.Unreached):
+		return true
+	}
+
+	// Our own mailbox servers' replies are reliable enough to tell a problem with
+	// the server, or with its user database, from one with a mailbox.
+	blamesServer := func(res RecipientResult) bool { return res.Down || res.BlamesServer() || res.RejectionDoubt.Since != 0 }
+	return j.Destination.Database != "" && !j.Outlook.HasWorked && slices.ContainsFunc(results, blamesServer)
 }

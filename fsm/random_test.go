@@ -51,6 +51,9 @@ func newWorld(t testing.TB, seed, format uint64) *world {
 		return g
 	}
 	w.must(command.KindDirectory, command.Directory{Groups: []directory.Group{group("small", 3, "small@example.test"), group("big", 1100, "small@example.test", "x@elsewhere.example")}})
+	if seed%2 == 0 {
+		w.must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "*", Kind: directory.Relay, NextHop: "smtp://out:25"}}})
+	}
 	return w
 }
 
@@ -114,6 +117,7 @@ func (w *world) submission() mail.Submission {
 	for range w.rng.IntN(len(s.Envelope.Recipients) + 2) {
 		s.Envelope.DSNParams = append(s.Envelope.DSNParams, mail.DSNParams{Notify: mail.Notify(w.rng.IntN(16)), ORCPT: "rfc822;x"})
 	}
+	s.Envelope.Relay = w.chance(2)
 	s.Fields.MessageID = []string{"", "<1@x>", "<2@x>"}[w.rng.IntN(3)]
 	w.subs = append(w.subs, s)
 	return s
@@ -137,7 +141,8 @@ func (w *world) report() command.Report {
 		for i := range n {
 			if i >= 4 || !w.chance(4) {
 				one.Outcomes = append(one.Outcomes, mail.Outcome{Recipient: i - w.rng.IntN(2)*w.rng.IntN(2), Result: result,
-					Activation: uint64(w.rng.IntN(8)), Next: w.now.Add(time.Duration(w.rng.IntN(100)-10) * time.Second), NotifiesSender: w.chance(4)})
+					Activation: uint64(w.rng.IntN(8)), Next: w.now.Add(time.Duration(w.rng.IntN(100)-10) * time.Second), NotifiesSender: w.chance(4),
+					RejectsAddress: w.chance(4)})
 			}
 		}
 		if w.chance(4) {

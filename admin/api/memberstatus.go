@@ -270,18 +270,16 @@ type Milter struct {
 }
 
 // UnusableDestination is a next hop or database that mail can't be delivered
-// to. It may be unreachable or deferring every message, or the required TLS or
-// password may be unavailable.
+// to. It may be unreachable, the required TLS or password may be unavailable, or
+// a database may be deferring every message.
 type UnusableDestination struct {
 	Name  string        `json:"name"`            // display name
 	Queue mail.QueueKey `json:"queue,omitempty"` // omitted for the combined entry for MX domains
 	Since mail.Time     `json:"since"`           // time of the first consecutive failure
 	Error string        `json:"error"`
+	// LoginRejected is set if the server refused the member's credential.
+	LoginRejected bool `json:"login_rejected,omitempty"`
 }
-
-// MinFailingDomains is how many domains that we deliver to by MX lookup must be
-// failing before we suspect a problem on our side. A few are always dead.
-const MinFailingDomains = 5
 
 // Certificate describes a TLS certificate presented to SMTP clients.
 type Certificate struct {

@@ -35,12 +35,8 @@ type stuckDSNs struct {
 // calls it for each queued message. Suspended messages don't count, since we
 // aren't trying to deliver them.
 func (q *queueScan) addToStuckDSNs(m *tables.Message) {
-	// Origin is the earlier message that m was created from. Both DSNs and
-	// resubmitted messages have one, but only the latter belong to a resubmit
-	// request.
-	isDSN := !m.Origin.IsZero() && m.Request == 0
 	isLate := m.Suspension == nil && q.now.Sub(m.Accepted) >= maxUnusable
-	if !isDSN || !isLate {
+	if !m.IsDSN() || !isLate {
 		return
 	}
 

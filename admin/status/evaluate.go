@@ -120,7 +120,7 @@ type facts struct {
 	hasDefaultRoute            bool                 // the directory has the domain "*"
 	hasBounceRoute             bool                 // DSNs can reach senders in other domains
 	stuckOnError, stuckOnQuota stuckMailboxes       // mailboxes with mail deferred for hours, by an error or by their quota
-	blockedDomains             blockedDomains       // MX domains that aren't getting mail, if no others are either
+	stalledHops                []stalledHop         // see stalls.go
 	relay                      relayFacts           // next hops and the mail that they reject
 	longSuspended              int                  // messages that an administrator suspended more than maxSuspension ago
 	partnerReports             map[string]mail.Time // by database; see loadPartnerReports

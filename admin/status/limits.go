@@ -3,6 +3,7 @@ package status
 import (
 	"fmt"
 	"strconv"
+	"strings"
 
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
@@ -42,7 +43,8 @@ func (q *queueScan) addToRelayBacklog(settings *tables.Settings, m *tables.Messa
 	}
 	for r := range m.PendingRecipients() {
 		since := max(r.NextAttempt, m.Accepted, q.quorumSince)
-		if r.NextHop == "" || q.now.Sub(since) < maxOverdue || isMX(r) || settings.IsSuspended(r.Destination()) {
+		isSmartHost := r.NextHop != "" && !strings.HasPrefix(r.NextHop, tables.AllMXDomains)
+		if !isSmartHost || q.now.Sub(since) < maxOverdue || settings.IsSuspended(r.Destination()) {
 			continue
 		}
 		hop := view.NextHopKey(r.Destination())

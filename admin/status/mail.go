@@ -50,13 +50,14 @@ func (e *evaluator) evaluateMail() {
 	e.evaluateDestinations()
 	e.evaluateLimits()
 	e.evaluateSmartHosts()
-	e.evaluateBlockedDomains()
+	e.evaluateUnreturned()
 	e.evaluateSuspensions()
 	e.evaluateQueue()
-	// These three must follow evaluateQueue, which doesn't report overdue mail
+	// These four must follow evaluateQueue, which doesn't report overdue mail
 	// once any problem has a delivery answer.
 	e.evaluateBounceRuns()
 	e.evaluateMemberDelivery()
+	e.evaluateStalls()
 	e.evaluateStuckMailboxes()
 	e.evaluateImports()
 	e.evaluateRequests()
@@ -123,7 +124,7 @@ func describeWait(request string, w api.RequestWait) string {
 // be run by third parties.
 func (e *evaluator) evaluateDestinations() {
 	for _, u := range e.Member.Unusable {
-		isPersistent := e.Time.Sub(u.Since) >= maxUnusable
+		isPersistent := e.Time.Sub(u.Since) >= toleranceFor(u)
 		if !isPersistent || e.isReceivingMail(u.Queue) {
 			continue
 		}
@@ -142,7 +143,7 @@ func (e *evaluator) evaluateDestinations() {
 		}
 
 		p.stoppedHop, p.stoppedSince = nextHopOf(u.Queue), u.Since
-		p.fixes = adviseForDestination(u.Queue)
+		p.fixes = adviseForDestination(u)
 		if d := e.LookupDatabase(u.Queue.Name()); d != nil && u.Queue.Kind() == mail.QueueDatabase {
 			if e.serverFaultStopsDelivery(d) {
 				continue // the cause is already reported as a server problem
@@ -162,10 +163,22 @@ func (e *evaluator) evaluateDestinations() {
 	}
 }
 
+// toleranceFor returns how long u may last without a warning, if no other member
+// is getting through.
+func toleranceFor(u api.UnusableDestination) time.Duration {
+	if u.LoginRejected { // waiting won't help
+		return maxBriefOutage
+	}
+	return maxUnusable
+}
+
 // adviseForDestination suggests how to investigate an unusable destination.
-func adviseForDestination(queue mail.QueueKey) []fix {
-	if queue == "" {
+func adviseForDestination(u api.UnusableDestination) []fix {
+	switch {
+	case u.Queue == "":
 		return []fix{inspectOutbound}
+	case u.LoginRejected && u.Queue.NextHop() != "":
+		return []fix{advise("Correct the credential, then test the login", "mailraft directory next-hop test", u.Queue.NextHop())}
 	}
 	return []fix{inspectQueues}
 }
@@ -208,7 +221,7 @@ func (e *evaluator) evaluateMemberDelivery() {
 			// A third party's server may well be down for a while. Be less
 			// tolerant with our own databases, and with servers that other
 			// members can reach.
-			limit := maxUnusable
+			limit := toleranceFor(u)
 			if u.Queue.Kind() == mail.QueueDatabase || e.isReceivingMail(u.Queue) {
 				limit = maxBriefOutage
 			}
@@ -228,7 +241,7 @@ func (e *evaluator) evaluateMemberDelivery() {
 					text:     text + phrase.Prefix(": ", u.Error),
 					headline: sentence(text),
 					delivery: e.answerForFailingMembers(u.Queue, u.Since),
-					fixes:    adviseForDestination(u.Queue),
+					fixes:    adviseForDestination(u),
 				}
 				if !e.isReceivingMail(u.Queue) {
 					p.stoppedHop, p.stoppedSince = nextHopOf(u.Queue), u.Since

@@ -231,7 +231,7 @@ func writeQueue(w metric.Writer, q *queueScan) {
 	}
 
 	for hop, h := range q.held {
-		w.Gauge("messages_held", "Messages kept queued after a rejection, because of --retry-rejected. Absent if there are none.",
+		w.Gauge("messages_held", "Messages kept queued after a next hop rejected them. Absent if there are none.",
 			float64(h.messages), "next_hop", hop)
 	}
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))

@@ -128,8 +128,6 @@ type queueScan struct {
 	byDestination              map[mail.QueueKey]int
 	stuckDSNs                  stuckDSNs            // DSNs that can't be sent; see dsn.go
 	stuckOnError, stuckOnQuota stuckMailboxes       // mailboxes with mail deferred for hours, due to an error or their quota
-	stuckDomains               map[string]stuckMail // by next hop, such as mx:example.org; see outbound.go
-	blockedDomains             blockedDomains
 	held                       map[string]*heldMail // see smarthost.go
 	relayDueSince              map[string]mail.Time // by directory.NextHopKey; see limits.go
 	longSuspended              int                  // messages that an administrator suspended more than maxSuspension ago
@@ -155,13 +153,11 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 		byDatabase:    map[string]int{},
 		overdue:       map[string]int{},
 		byDestination: map[mail.QueueKey]int{},
-		stuckDomains:  map[string]stuckMail{},
 		held:          map[string]*heldMail{},
 		relayDueSince: map[string]mail.Time{},
 	}
 
 	q.addMessages(v, maxMessages)
-	q.blockedDomains = findBlockedDomains(v, q.stuckDomains)
 	q.lost = countLostMessages(v, maxMessages)
 	if q.total.Truncated {
 		q.addUnscannedDestinations(v)
@@ -171,7 +167,7 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	// it's draining normally. Only count messages as overdue if their database
 	// hasn't received any mail recently.
 	for database, messages := range q.overdue {
-		if !hasDeliveries(v, database, q.now.Add(-maxOverdue)) {
+		if !v.HasDeliveries(database, q.now.Add(-maxOverdue)) {
 			q.total.Overdue += messages
 		}
 	}
@@ -193,7 +189,6 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 			q.addToDestinations(m)
 			q.addToStuckDSNs(m)
 			q.addToMailboxes(m)
-			q.addToStuckDomains(m)
 			q.addToHeld(v.Settings(), m)
 			q.addToRelayBacklog(v.Settings(), m)
 		}
@@ -231,23 +226,13 @@ func countLostMessages(v *tables.View, maxMessages int) (n int) {
 	return n
 }
 
-// hasDeliveries reports whether any mail has been delivered to database since
-// the given time. It only sees deliveries that the Safety Net still holds.
-func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
-	const noEnd = 0
-	for range v.SafetyNet(database, since, noEnd) {
-		return true
-	}
-	return false
-}
-
 // recentlyDeliveredTo returns the set of databases that have received mail
 // within maxUnusable.
 func recentlyDeliveredTo(v *tables.View) map[string]bool {
 	since := v.Tables.Applied().Time.Add(-maxUnusable)
 	databases := map[string]bool{}
 	for d := range v.Databases() {
-		databases[d.Name] = hasDeliveries(v, d.Name, since)
+		databases[d.Name] = v.HasDeliveries(d.Name, since)
 	}
 	return databases
 }

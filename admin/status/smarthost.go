@@ -14,7 +14,7 @@ import (
 )
 
 // This file reports smart hosts that reject our mail, and the mail that's held
-// as a result (see directory.NextHop.RetryRejected). It only uses the replicated
+// as a result (see deliver.Job.Holds). It only uses the replicated
 // state, so every member reports the same, even after a restart.
 
 // relayFacts holds the replicated state that this file needs.
@@ -23,10 +23,13 @@ type relayFacts struct {
 	rejecting  []tables.RejectionRun
 	held       map[string]*heldMail // by directory.NextHopKey
 	unreturned *tables.Unreturned
+	// keepsUnreturned is set if that mail outlasts its hold time, which needs format 2.
+	keepsUnreturned bool
 }
 
 func loadRelayFacts(v *tables.View, q *queueScan) relayFacts {
-	f := relayFacts{routed: v.RoutedHops(), held: q.held, unreturned: v.Settings().Boundary.Unreturned}
+	b := &v.Settings().Boundary
+	f := relayFacts{routed: v.RoutedHops(), held: q.held, unreturned: b.Unreturned, keepsUnreturned: b.UsesFormat(2)}
 	for run := range v.RejectionRuns() {
 		if run.RejectsAll() && f.routed[run.NextHop] { // no delivery would end an unused next hop's run
 			f.rejecting = append(f.rejecting, run)
@@ -77,7 +80,7 @@ func (e *evaluator) heldMailNotes() (notes []string) {
 		h := e.relay.held[hop]
 		expiry := "Suspended mail does not expire."
 		if h.expires != 0 {
-			expiry = fmt.Sprintf("Held mail starts to expire at %s.", h.expires)
+			expiry = fmt.Sprintf("Held mail starts to expire at %s, unless its bounces could not leave either.", h.expires)
 		}
 		notes = append(notes, fmt.Sprintf("%s held for %s (%s). %s To send it now, run: %s",
 			countMessages(h.messages, "is", "are"), hop, h.reply.String(), expiry,
@@ -92,8 +95,7 @@ func (e *evaluator) isRejectingAll(nextHop string) bool {
 	return slices.ContainsFunc(e.relay.rejecting, func(run tables.RejectionRun) bool { return run.NextHop == key })
 }
 
-// evaluateSmartHosts reports smart hosts that are rejecting all mail, and held
-// mail that has expired without its senders being told.
+// evaluateSmartHosts reports smart hosts that are rejecting all mail.
 func (e *evaluator) evaluateSmartHosts() {
 	for _, run := range e.relay.rejecting {
 		key := "smart host " + run.NextHop + " is rejecting all mail"
@@ -101,7 +103,6 @@ func (e *evaluator) evaluateSmartHosts() {
 		if h := e.relay.held[run.NextHop]; h != nil {
 			p.fixes = []fix{
 				advise("Fix the account or wait for its limit to reset, then send the held mail", "mailraft queue retry", string(h.queue)),
-				advise("If that will take long, keep the mail from expiring", "mailraft queue suspend", string(h.queue)),
 			}
 		} else {
 			p.fixes = []fix{
@@ -111,22 +112,31 @@ func (e *evaluator) evaluateSmartHosts() {
 		}
 		e.add(p)
 	}
+}
 
-	if u := e.relay.unreturned; u != nil {
-		const key = "held mail has expired, and its senders were not notified"
-		e.add(problem{
-			key:    key,
-			extent: u.Recipients,
-			text: fmt.Sprintf("%s: %s of mail accepted between %s and %s",
-				key, english.Plural(u.Recipients, "recipient", ""), u.From, u.Until),
-			fixes: []fix{
-				advise("See which mail has to be sent again", "mailraft message track --state expired").withEffect(
-					"Its content is only kept for " + mail.FormatDuration(e.SafetyNetHoldTime) +
-						" after it expired (safety-net-hold-time), even while this warning remains."),
-				advise("Then dismiss this warning", "mailraft boundary confirm-loss"),
-			},
-		})
+// evaluateUnreturned reports mail that has failed without its senders being told.
+func (e *evaluator) evaluateUnreturned() {
+	u := e.relay.unreturned
+	if u == nil {
+		return
 	}
+
+	retention := "Its content is kept while this warning remains."
+	if !e.relay.keepsUnreturned {
+		retention = "Until the upgrade is finished, its content is only kept for " + mail.FormatDuration(e.SafetyNetHoldTime) +
+			" after it expired (safety-net-hold-time)."
+	}
+	const key = "mail was neither relayed nor returned, so its senders were not notified"
+	e.add(problem{
+		key:    key,
+		extent: u.Recipients,
+		text: fmt.Sprintf("%s: %s of mail accepted between %s and %s",
+			key, english.Plural(u.Recipients, "recipient", ""), u.From, u.Until),
+		fixes: []fix{
+			advise("See which mail has to be sent again", "mailraft message track --state failed,expired").withEffect(retention),
+			advise("Then dismiss this warning", "mailraft boundary confirm-loss"),
+		},
+	})
 }
 
 // setStoppedRelayAnswers is like setStoppedDeliveryAnswers, for the problems
@@ -142,11 +152,7 @@ func (e *evaluator) setStoppedRelayAnswers() {
 	}
 
 	for _, p := range affected {
-		name := p.stoppedHop
-		if name == allMXDomains {
-			name = "other domains"
-		}
-		text := "Mail to " + name + " is not getting through."
+		text := "Mail to " + describeHop(p.stoppedHop) + " is not getting through."
 		p.delivery = answerPartly("not all", p.stoppedSince, text)
 		if len(e.Databases) == 0 && len(stopped) == len(e.relay.routed) {
 			p.delivery = answerNo(p.stoppedSince, text)
@@ -163,14 +169,11 @@ func (e *evaluator) relayRank(p problem) int {
 	return 0
 }
 
-// allMXDomains is the next hop of a route that delivers by MX lookup.
-const allMXDomains = "mx:"
-
 // nextHopOf returns the next hop for an api.UnusableDestination's queue, or ""
 // for a database.
 func nextHopOf(queue mail.QueueKey) string {
 	if queue == "" {
-		return allMXDomains
+		return tables.AllMXDomains
 	}
 	return view.NextHopKey(queue)
 }

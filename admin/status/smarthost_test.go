@@ -1,9 +1,7 @@
 package status
 
 import (
-	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +9,7 @@ import (
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
+	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
 )
@@ -21,10 +20,13 @@ const smartHost = "smtp://relay.test:25"
 type relay struct {
 	*admintest.Boundary
 	submitted byte
+	client    mail.Client // of further submissions
 }
 
-func newRelay(t *testing.T) *relay {
-	r := &relay{Boundary: admintest.New(t)}
+func newRelay(t *testing.T) *relay { return newRelayInFormat(t, fsm.Format) }
+
+func newRelayInFormat(t *testing.T, format uint64) *relay {
+	r := &relay{Boundary: admintest.NewInFormat(t, format)}
 	r.routeTo(smartHost)
 	return r
 }
@@ -38,6 +40,7 @@ func (r *relay) submission(from string) *mail.Submission {
 	return &mail.Submission{
 		Content:  mail.Content{ID: mail.ContentID{15: r.submitted}, Size: 100, Sum: 7, NotAfter: r.Now.Add(10 * time.Minute)},
 		Envelope: mail.Envelope{ReversePath: from, Recipients: []string{"bob@far.test"}, Relay: true},
+		Trace:    mail.Trace{Client: r.client},
 		Primary:  admintest.M1, Holders: []mail.MemberID{admintest.M1, admintest.M2, admintest.M3},
 	}
 }
@@ -245,35 +248,45 @@ func TestHeldMailIsANote(t *testing.T) {
 }
 
 func TestUnreturnedMailIsReportedUntilConfirmed(t *testing.T) {
+	noReply := unknown
+	noReply.RejectsAddress = true
 	for name, c := range map[string]struct {
 		first, bounce mail.Outcome // bounce is zero if there's none
-		isReported    bool
+		isOutsider    bool
+		isReported    [2]bool // in formats 1 and 2
 	}{
-		"the bounce is rejected": {held, unknown, true},
-		"the bounce expires":     {held, expired, true},
-		"there is no bounce":     {held, mail.Outcome{}, true},
-		"the bounce arrives":     {held, relayed, false},
-		"the mail was not held":  {unreachable, unknown, false},
+		"the bounce is rejected":   {held, unknown, false, [2]bool{true, true}},
+		"the bounce expires":       {held, expired, false, [2]bool{true, true}},
+		"the bounce arrives":       {held, relayed, false, [2]bool{false, false}},
+		"the mail was not held":    {unreachable, unknown, false, [2]bool{false, true}},
+		"the sender wants none":    {held, mail.Outcome{}, false, [2]bool{true, false}},
+		"the sender has no inbox":  {held, noReply, false, [2]bool{true, false}},
+		"the sender is a stranger": {held, expired, true, [2]bool{true, false}},
 	} {
-		t.Run(name, func(t *testing.T) {
-			r := newRelay(t)
-			report := mail.AttemptResult{ID: r.send(c.first), Outcomes: []mail.Outcome{expired}}
-			if c.bounce.Result != 0 {
-				report.Bounce = r.submission("")
-			}
-			r.report(report)
-			r.attemptDSNs(c.bounce)
+		for i, isReported := range c.isReported {
+			t.Run(fmt.Sprintf("%s/format %d", name, i+1), func(t *testing.T) {
+				r := newRelayInFormat(t, uint64(i+1))
+				if c.isOutsider {
+					r.client = mail.Client{Kind: mail.UntrustedClient, Name: "192.0.2.0/24"}
+				}
+				report := mail.AttemptResult{ID: r.send(c.first), Outcomes: []mail.Outcome{expired}}
+				if c.bounce.Result != 0 {
+					report.Bounce = r.submission("")
+				}
+				r.report(report)
+				r.attemptDSNs(c.bounce)
 
-			r.send(relayed)
-			st := currentStatus(t, r.Boundary)
-			if strings.Contains(fmt.Sprint(st.Reasons), "were not notified: 1 recipient") != c.isReported {
-				t.Errorf("got %q", st.Reasons)
-			}
-			r.Must(command.KindRollback, command.Rollback{By: "op"})
-			if st := currentStatus(t, r.Boundary); st.Health != "healthy" {
-				t.Errorf("after confirming: %q", st.Reasons)
-			}
-		})
+				r.send(relayed)
+				st := currentStatus(t, r.Boundary)
+				if strings.Contains(fmt.Sprint(st.Reasons), "were not notified: 1 recipient") != isReported {
+					t.Errorf("got %q", st.Reasons)
+				}
+				r.Must(command.KindRollback, command.Rollback{By: "op"})
+				if st := currentStatus(t, r.Boundary); st.Health != "healthy" {
+					t.Errorf("after confirming: %q", st.Reasons)
+				}
+			})
+		}
 	}
 }
 
@@ -296,8 +309,8 @@ func TestUnreturnedMailIsReportedAcrossRestarts(t *testing.T) {
 	}
 }
 
-func TestUnreturnedMailWarningSaysThatContentIsDeleted(t *testing.T) {
-	r := newRelay(t)
+func TestUnreturnedMailIsNotKeptInFormat1(t *testing.T) {
+	r := newRelayInFormat(t, 1)
 	r.Must(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1h"}})
 	id := r.send(held, expired)
 	for _, shadow := range []mail.MemberID{admintest.M2, admintest.M3} {
@@ -313,26 +326,5 @@ func TestUnreturnedMailWarningSaysThatContentIsDeleted(t *testing.T) {
 	}
 	if st := currentStatus(t, r.Boundary); !strings.Contains(fmt.Sprint(st), "content is only kept for 1h after it expired") {
 		t.Errorf("got %+v", st)
-	}
-}
-
-// Delay warnings take the default route, where a newsletter's would hold up other mail.
-func TestRelayGuideSendsNoDelayWarnings(t *testing.T) {
-	guide, err := os.ReadFile("../../docs/standalone/relay.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, block, _ := strings.Cut(string(guide), "```json\n")
-	var settings struct{ Parameters map[string]string }
-	if err := json.NewDecoder(strings.NewReader(block)).Decode(&settings); err != nil {
-		t.Fatal(err)
-	}
-
-	r := newRelay(t)
-	r.Must(command.KindConfigure, command.Configure{Set: settings.Parameters})
-	ids := []mail.ID{r.send(), r.send(held)}
-	r.Pass(48 * time.Hour)
-	if n := r.Must(command.KindDelays, command.Delays{IDs: ids}).Count; n != 0 {
-		t.Errorf("%d messages get a delay warning before they expire", n)
 	}
 }

@@ -176,11 +176,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	switch {
 	case !m.Active():
-		// The primary server's hold time runs from Finished. If it ends before
-		// the shadow server has acknowledged m, only the shadow server keeps m
-		// (StatusShadowOnly), for a second hold time that runs from
-		// ShadowHoldStart. That field is otherwise zero.
-		return max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime)
+		return m.HoldStart().Add(v.Params().SafetyNetHoldTime)
 	case m.Suspension != nil:
 		return 0
 	}

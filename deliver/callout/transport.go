@@ -16,9 +16,9 @@ import (
 // rejection into a deferral unless it's confirmed.
 //
 // Servers found through MX records aren't checked. They belong to third
-// parties, who might mistake the callouts for address harvesting. Nor are next
-// hops with RetryRejected, where an explicit "unknown recipient" (5.1.1) bounces
-// unchecked, and less specific rejections are held.
+// parties, who might mistake the callouts for address harvesting. Nor are smart
+// hosts, unless the domain has recipient verification and the next hop doesn't
+// have RetryRejected. Package deliver holds their doubtful rejections instead.
 type Transport struct {
 	ProbingTransport
 	Verifier *Verifier
@@ -57,6 +57,9 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 			if a.Destination.Database == "" && isAboutMessage(results[i]) {
 				continue
 			}
+			if a.ToSmartHost && !t.mustVerify(a.Recipients[i].Address) {
+				continue
+			}
 			queries[i] = t.recheck(ctx, newRecipient(a, i), a.Recipients[i].Mailbox())
 		}
 	}
@@ -72,6 +75,16 @@ func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Re
 		}
 	}
 	return results
+}
+
+// mustVerify reports whether the address's domain has recipient verification.
+func (t Transport) mustVerify(address string) bool {
+	a, err := mail.ParseAddress(address)
+	if err != nil {
+		return false
+	}
+	_, ok := t.Verifier.lookup(a)
+	return ok
 }
 
 // isAboutMessage reports whether a server rejected the sender or the content

@@ -263,6 +263,19 @@ func TestExternalServersAreNotQueried(t *testing.T) {
 	})
 }
 
+func TestSmartHostIsOnlyQueriedForVerifiedDomains(t *testing.T) {
+	for address, isQueried := range map[string]bool{"anna@far.example": false, "anna@asked.example": true} {
+		run(t, func(t *testing.T, s *site, v *Verifier) {
+			a := newAttempt(toNextHop, address)
+			a.ToSmartHost = true
+			deliverRejected(t, v, a)
+			if len(s.asked) > 0 != isQueried {
+				t.Errorf("%s: got callouts for %q", address, s.asked)
+			}
+		})
+	}
+}
+
 // Many servers accept postmaster without their user database. One message to
 // postmaster must not outweigh real users that the server is rejecting.
 func TestMailToPostmasterDoesNotConfirmRejections(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/emersion/go-message"
 
@@ -106,6 +107,19 @@ func (n *Notification) Write(w io.Writer) (Metadata, error) {
 
 	out.EightBit = out.EightBit || out.UTF8
 	return out, errors.Join(err, report.Close())
+}
+
+// WithoutOriginal returns text, which Write produced, without the part that
+// holds Notification.Original.
+func WithoutOriginal(text []byte) []byte {
+	const suffix = "--\r\n" // of the last line, which is otherwise a delimiter
+	body := bytes.TrimSuffix(text, []byte(suffix))
+	body, boundary, _ := bytes.CutLast(body, []byte("\r\n"))
+	delimiter := slices.Concat([]byte("\r\n"), boundary)
+
+	const kept = 3 // the header, the explanation and the status
+	pieces := bytes.Split(body, delimiter)
+	return slices.Concat(bytes.Join(pieces[:min(len(pieces), kept)], delimiter), delimiter, []byte(suffix))
 }
 
 // originalType returns the content type for n.Original, or "" if it's empty.

@@ -135,6 +135,20 @@ func TestParts(t *testing.T) {
 	}
 }
 
+func TestWithoutOriginal(t *testing.T) {
+	n := newNotification()
+	n.Original, n.Whole = []byte("Subject: a\r\n\r\n--other\r\nbody\r\n--other--\r\n"), true
+	whole, _ := write(t, n)
+	n.Original = nil
+	want, _ := write(t, n)
+
+	for _, text := range []string{whole, want} {
+		if got := string(WithoutOriginal([]byte(text))); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestStatusFields(t *testing.T) {
 	text, _ := write(t, newNotification())
 	groups := strings.Split(strings.TrimSuffix(readParts(t, text)[1].body, "\r\n"), "\r\n\r\n")

@@ -1,6 +1,9 @@
 package remote
 
-import "mailraft/internal/mail"
+import (
+	"mailraft/deliver"
+	"mailraft/internal/mail"
+)
 
 // We normally close a connection after a refusal, and retry on a new one if an
 // earlier message may be to blame. When a provider is throttling our account,
@@ -28,7 +31,7 @@ func (d *delivery) usesAccount() bool {
 // to it. It omits the text, which often has a timestamp or an ID.
 func (d *delivery) refusalCodes(err error) (codes mail.Reply, ok bool) {
 	r, replied := serverReply(err)
-	if !replied || !d.usesAccount() || isClosing(r) || isOutOfSync(err) {
+	if !replied || !d.usesAccount() || isClosing(r) || deliver.IsConnectionLimit(r) || isOutOfSync(err) {
 		return codes, false
 	}
 	softened := softenRejection(r, d.target)
@@ -64,3 +67,10 @@ func (d *delivery) looksLikeThrottling(err error) bool {
 
 // mayBlameReuse reports whether an earlier transaction could have caused err.
 func (d *delivery) mayBlameReuse(err error) bool { return d.sessionReused && !d.isAccountRefusal(err) }
+
+// isThrottling reports whether err is a smart host's 421 that no earlier
+// transaction can have caused. Reconnecting would only get the same reply.
+func (d *delivery) isThrottling(err error) bool {
+	r, _ := serverReply(err)
+	return d.attempt.ToSmartHost && isClosing(r) && !d.sessionReused
+}

@@ -102,7 +102,9 @@ func (d *delivery) transact() (reusable bool, err error) {
 	// With pipelining, this sends all the commands and reads their replies, and
 	// runCommand below just returns each stored result. Without it, this does
 	// nothing.
-	if !d.tryPipelining(commands) {
+	if err := d.tryPipelining(commands); d.isThrottling(err) {
+		return d.failTransaction(err), nil
+	} else if err != nil {
 		return false, errNeedNewConnection
 	}
 
@@ -183,7 +185,12 @@ func (d *delivery) continueAfter(reusable bool) (bool, error) {
 func (d *delivery) chooseRecipients() (chosen []int) {
 	isChosen := make(map[string]bool)
 	limit := d.limits.get(d.target.addr)
-	limit = min(limit, cmp.Or(d.target.settings.MaxRecipients, limit)) // configured limit
+	switch {
+	case d.target.settings.MaxRecipients > 0:
+		limit = min(limit, d.target.settings.MaxRecipients)
+	case d.attempt.ToSmartHost:
+		limit = min(limit, deliver.SmartHostRecipients)
+	}
 	limit = min(limit, cmp.Or(d.maxRecipients, limit))
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
 		// On a repeat delivery, autoReplySuppressionFields puts the recipient's

@@ -54,8 +54,8 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 // deliverToOtherAddresses tries a next hop's remaining addresses if the first
 // server, whose IP address is d.peer, deferred any recipients.
 func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to target) {
-	if to.settings.IsLimited() && d.serversReached > 0 {
-		return // a second session would exceed the limits
+	if (to.settings.IsLimited() || to.settings.Credential != "") && d.serversReached > 0 {
+		return // a second session would exceed the limits, or cost another login
 	}
 	if d.mayTryAnother(ctx) {
 		d.tryInTurn(ctx, t.otherAddresses(ctx, to, d.peer), func(to target) { t.deliverTo(ctx, d, to) })

@@ -69,14 +69,14 @@ func (d *delivery) runCommand(c *command) error {
 // d.pipelined. It does nothing if the server doesn't offer pipelining or we've
 // turned it off.
 //
-// It returns false only if pipelining was attempted and failed, in which case
-// the caller must close the connection and retry on a new one. If the commands
+// It only returns an error if pipelining was attempted and failed, in which case
+// the caller must close the connection, and may retry on a new one. If the commands
 // were pipelined and every recipient was rejected, the caller must not reuse
 // the session, because we may have sent QUIT.
-func (d *delivery) tryPipelining(c commands) (ok bool) {
+func (d *delivery) tryPipelining(c commands) error {
 	d.pipelined = d.offers("PIPELINING") && !d.pipelineFailed && d.pipelineSuspensions.get(d.target.addr) != noPipelining
 	if !d.pipelined {
-		return true
+		return nil
 	}
 
 	group := slices.Concat([]*command{c.mail}, c.rcpts, []*command{c.data})
@@ -103,7 +103,7 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 		}
 	}
 	if err == nil {
-		return true
+		return nil
 	}
 
 	// Stop pipelining for this delivery. If pipelining may have caused the
@@ -115,10 +115,10 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 	miscounted := isOutOfSync(err) || errors.Is(err, errMiscount) || errors.Is(err, os.ErrDeadlineExceeded)
 	// net.ErrClosed means that we closed the connection ourselves.
 	hungUp := !replied && !errors.Is(err, net.ErrClosed)
-	if miscounted || hungUp && !d.sessionReused { // a reused connection may be closed for unrelated reasons
+	if miscounted || d.isThrottling(err) || hungUp && !d.sessionReused { // a reused connection may be closed for unrelated reasons
 		d.suspendPipelining()
 	}
-	return false
+	return err
 }
 
 func (d *delivery) suspendPipelining() {

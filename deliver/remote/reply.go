@@ -86,7 +86,10 @@ func isAboutAddress(r mail.Reply) bool {
 }
 
 // transientPhrases identify 5xx replies that really mean "try again later".
-var transientPhrases = []string{"greylist", "graylist", "try again later", "too many connections", "too many concurrent"}
+var transientPhrases = []string{
+	"greylist", "graylist", "try again later", "too many connections", "too many concurrent",
+	"relay limit", // Google's daily limit, which isn't a denial of relaying
+}
 
 // softenRejection converts a permanent rejection to a temporary one if neither
 // the message nor the recipient is at fault:

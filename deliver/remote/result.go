@@ -60,7 +60,7 @@ func (d *delivery) failUnreachable(to target, err error) {
 		d.peer = setupErr.peer
 	}
 	if ownReply, ok := errors.AsType[*mail.Reply](err); ok {
-		d.failPending(*ownReply, true /* down */)
+		d.setPending(deliver.RecipientResult{Reply: *ownReply, Down: true, LoginRejected: isLoginRejected(err)})
 		return
 	}
 	// Defer even after a 5xx greeting, which concerns the server or us rather

@@ -1,16 +1,68 @@
 package remote
 
 import (
+	"bytes"
+	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"mailraft/deliver"
+	"mailraft/deliver/dsn"
 	"mailraft/internal/mail"
 )
 
 // This file changes messages that a smart host would otherwise reject. The
 // changes are made as the message is sent, so the queue keeps the original for
 // other destinations.
+
+// deliverOwnDSN sends a DSN for one of our own clients through a smart host. If
+// that's rejected, it's sent again in forms that are less likely to be. An
+// outsider's DSN must never be, since its recipient may be forged.
+func (t *Transport) deliverOwnDSN(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
+	results := t.deliverAs(ctx, a)
+
+	// Some providers refuse the null sender, at any stage, but they normally
+	// accept the address that the client used.
+	mayBlameSender := func(res deliver.RecipientResult) bool {
+		return res.RejectsMessage || deliver.MayConcernAccount(res.Rejection)
+	}
+	if a.AlertSender.Address == "" && areAllRejected(results, mayBlameSender) {
+		substituted := *a
+		substituted.AlertSender.Address = a.EnvelopeRecipients[0]
+		a = &substituted
+		results = t.deliverAs(ctx, a)
+	}
+
+	// Whatever got the original rejected, such as an attachment, is in the bounce too.
+	if areAllRejected(results, func(res deliver.RecipientResult) bool { return res.RejectsMessage }) {
+		if shortened, err := withoutOriginal(a); err == nil {
+			results = t.deliverAs(ctx, shortened)
+		}
+	}
+	return results
+}
+
+// areAllRejected reports whether the next hop rejected every recipient, in a way that matches.
+func areAllRejected(results []deliver.RecipientResult, matches func(deliver.RecipientResult) bool) bool {
+	return !slices.ContainsFunc(results, func(res deliver.RecipientResult) bool { return !res.Rejection.Permanent() || !matches(res) })
+}
+
+// withoutOriginal returns a copy of a, one of our DSNs, that doesn't quote the
+// message that it's about.
+func withoutOriginal(a *deliver.Attempt) (*deliver.Attempt, error) {
+	content, err := a.Open()
+	if err != nil {
+		return a, err
+	}
+	defer content.Close()
+
+	text, err := io.ReadAll(content)
+	if err != nil {
+		return a, err
+	}
+	return withContent(a, func(io.ReadSeeker) io.ReadSeeker { return bytes.NewReader(dsn.WithoutOriginal(text)) })
+}
 
 // adaptToSmartHost replaces d.attempt with one that's acceptable to a smart
 // host. It does nothing if to is a mailbox server, and must not be called for MX

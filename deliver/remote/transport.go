@@ -76,6 +76,14 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
 
+	if a.IsDSN && a.IsOwn && a.ToSmartHost {
+		return t.deliverOwnDSN(ctx, a)
+	}
+	return t.deliverAs(ctx, a)
+}
+
+// deliverAs is like Deliver, but only tries the message in the form that a has.
+func (t *Transport) deliverAs(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	d := &delivery{
 		attempt:             a,
 		header:              a.AddedHeader(),
@@ -108,6 +116,9 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 	}
 
 	t.deliverTo(ctx, d, to)
+	for i := range d.results {
+		d.results[i].Throttled = d.isThrottling(replyError{d.results[i].Reply})
+	}
 	// Health checks (Transport.Probe) keep their own sessions in the pool,
 	// which could go on working and hide a problem. If the server failed in a
 	// way that could affect other mail, make the next check open a new

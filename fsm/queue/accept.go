@@ -66,7 +66,7 @@ type admission struct {
 	shadow mail.MemberID // zero if there's no shadow server yet
 	risks  tables.Risks  // missing redundancy that the parameters allow; a later Protect command restores it
 
-	expiredHeld int // for a bounce; see tables.Message.ExpiredHeld
+	bouncedRecipients int // see tables.Message.BouncedRecipients
 }
 
 // admitSubmission checks whether s can become a message, without modifying the
@@ -171,7 +171,7 @@ func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
 	e.Primary, e.Shadow = s.Primary, a.shadow
 	e.Holders, e.Risks = s.Holders, a.risks
 	e.Shard = t.Settings().Member(s.Primary).Shard
-	e.Origin, e.ExpiredHeld = c.Origin, a.expiredHeld
+	e.Origin, e.BouncedRecipients = c.Origin, a.bouncedRecipients
 
 	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace, s.Envelope))
 	RecordShadowEvents(t, e.Message)

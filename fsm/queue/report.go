@@ -96,11 +96,12 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	}
 
 	updateRejectionRuns(t, e.Message, r.Outcomes)
+	updateHopRecord(t, e.Message, r.Outcomes, by)
 
 	// restored collects the recipients that a resubmission has just reached,
 	// which makes up for any earlier resubmissions that failed to reach them.
 	var restored []int
-	expiredHeld := 0
+	owedBounce := 0 // recipients
 	for _, o := range r.Outcomes {
 		if !hasRecipient(e.Message, o.Recipient) {
 			continue
@@ -117,9 +118,10 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 			applyDeferral(t, e.Message, o, by)
 		case !isFailure(e.Message, o): // for example, the recipient already has a final result
 		case rejection == nil:
-			if expiresHeld(e.Message, o) {
-				expiredHeld++
+			if isOwedBounce(t, e.Message, r, o) {
+				owedBounce++
 			}
+			excuseBounce(t, e.Message, o)
 			applyFailure(t, e.Message, o, by)
 		default: // the failure can't be recorded, so leave the recipient pending for another attempt
 			e.Recipients[o.Recipient].NextAttempt = t.Now().Add(unrecordedFailureDelay)
@@ -130,10 +132,10 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 	failuresRecorded := hasFailures && rejection == nil
 	hasDSN := r.Bounce != nil && !e.SuppressesDSN()
 	if failuresRecorded && hasDSN {
-		dsn.expiredHeld = expiredHeld
+		dsn.bouncedRecipients = owedBounce
 		createDSN(t, e.Message, *r.Bounce, dsn)
-	} else if expiredHeld > 0 { // for example, because of NOTIFY=NEVER
-		recordUnreturned(t, e.ID, expiredHeld)
+	} else if owedBounce > 0 { // only in format 1, for example with NOTIFY=NEVER
+		recordUnreturned(t, e.ID, owedBounce)
 	}
 
 	if isOwner && len(r.Notified) > 0 {
@@ -220,6 +222,9 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Rep
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
 	id := createMessage(t, command.Accept{Submission: s, Origin: m.ID}, a)
 	m.RecordEventBy(s.Primary, t.Now(), tables.EventDSN, id.String())
+	if a.bouncedRecipients > 0 {
+		awaitBounce(t, m, id)
+	}
 }
 
 // isStaleActivation reports whether the attempt that produced o started before

@@ -64,31 +64,3 @@ func extendRejectionRun(t *tables.Tx, m *tables.Message, o mail.Outcome) {
 	}
 	t.PutRejectionRun(run)
 }
-
-// expiresHeld reports whether the failure o is the expiry of a held recipient.
-func expiresHeld(m *tables.Message, o mail.Outcome) bool {
-	return o.Result == mail.Expired && (o.Held || m.Recipients[o.Recipient].Held)
-}
-
-// checkBounceArrived calls recordUnreturned if m, which has just finished, is a
-// bounce of held mail and reached nobody. One that an administrator deleted
-// needs no warning.
-func checkBounceArrived(t *tables.Tx, m *tables.Message) {
-	hasFailed := func(r tables.Recipient) bool { return r.State == tables.Failed || r.State == tables.Expired }
-	hasArrived := func(r tables.Recipient) bool { return r.State == tables.Delivered || r.State == tables.Relayed }
-	if m.ExpiredHeld > 0 && slices.ContainsFunc(m.Recipients, hasFailed) && !slices.ContainsFunc(m.Recipients, hasArrived) {
-		recordUnreturned(t, m.Origin, m.ExpiredHeld)
-	}
-}
-
-// recordUnreturned records that the sender of message id will never learn that
-// n of its held recipients have expired.
-func recordUnreturned(t *tables.Tx, id mail.ID, n int) {
-	b, _ := t.Boundary()
-	u := tables.Unreturned{Recipients: n, From: id.Time(), Until: id.Time()}
-	if was := b.Unreturned; was != nil {
-		u = tables.Unreturned{Recipients: was.Recipients + n, From: min(was.From, u.From), Until: max(was.Until, u.Until)}
-	}
-	b.Unreturned = &u
-	t.PutBoundary(b)
-}

@@ -14,7 +14,7 @@ import (
 // point in the log.
 //
 // A message normally expires one hold time (safety-net-hold-time) after its
-// last recipient's outcome was recorded. There are four exceptions:
+// last recipient's outcome was recorded. There are five exceptions:
 //
 //  1. Expiry is paused after a loss of quorum or a restore from backup, because
 //     mailbox servers may have lost mail that nobody has requested yet. It's
@@ -30,6 +30,8 @@ import (
 //     was recently down or suspended, and so might be restored from a backup
 //     (an outage; see outage.go). It moves to the TabRetained index so that it
 //     doesn't hold up the expiry of other mail.
+//  5. A failed message gets another hold time for as long as its sender may not
+//     know. See tables.Tables.IsKeptForSender.
 
 // Expire applies a KindExpire command. It processes up to c.Rows messages that
 // have reached their hold time, oldest first, and removes those that are no
@@ -184,9 +186,11 @@ func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request
 	switch {
 	// A retained delivery keeps the whole message.
 	case msg.IsRetained():
-	case msg.Active() || max(msg.Finished, msg.ShadowHoldStart) >= cutoff:
+	case msg.Active() || msg.HoldStart() >= cutoff:
 		// Keep the message: it has pending recipients, or its own hold time
 		// hasn't passed.
+	case t.IsKeptForSender(msg.Message):
+		msg.KeptAt = t.Now()
 	case msg.Shadow != 0 && msg.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server
 		// never acknowledged the delivery, or the status would be

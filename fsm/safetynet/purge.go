@@ -58,6 +58,8 @@ func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (
 		return "it is still in the queue", true
 	case m.NeedsDSN():
 		return "a DSN to its sender is still pending", true
+	case t.IsKeptForSender(m):
+		return "it has failed, and its sender may not have been told", true
 	case slices.ContainsFunc(m.Recipients, isFailedResubmission) && !isDismissed(t, m.Request):
 		return "it is missing from a mailbox because resubmission failed", true
 	}

@@ -105,7 +105,7 @@ type Boundary struct {
 	Format   uint64      `cbor:"28,keyasint,omitempty"` // newest log entry format enabled by an upgrade; zero means 1
 	Theft    *Theft      `cbor:"50,keyasint,omitempty"` // an attacker has the key of a CA that's still trusted
 
-	// Unreturned is nil unless held mail has expired without a bounce reaching
+	// Unreturned is nil unless mail has failed without a bounce reaching
 	// its sender, and no administrator has confirmed that yet.
 	Unreturned *Unreturned `cbor:"90,keyasint,omitempty"`
 

@@ -71,6 +71,8 @@ type Message struct {
 	// plus message-expiration-timeout.
 	ShadowHoldStart  mail.Time `cbor:"20,keyasint,omitempty"`
 	PinnedForRequest uint64    `cbor:"24,keyasint,omitempty"` // one of the requests keeping it past its hold time
+	// KeptAt is when the message last got another hold time; see Tables.IsKeptForSender.
+	KeptAt mail.Time `cbor:"57,keyasint,omitempty" format:"2"`
 	// LostPrimary is a former primary server that was removed without handing the
 	// message over. Resubmissions are reported as made on its behalf.
 	LostPrimary mail.MemberID `cbor:"23,keyasint,omitempty"`
@@ -92,9 +94,11 @@ type Message struct {
 	// DSNs and resubmissions.
 	Origin  mail.ID `cbor:"14,keyasint,omitzero"`  // the message that this DSN or resubmission was created from
 	Request uint64  `cbor:"22,keyasint,omitempty"` // the request that created this resubmission; otherwise zero
-	// ExpiredHeld is set in a bounce to the number of held recipients whose
-	// expiry it reports. See Boundary.Unreturned.
-	ExpiredHeld int `cbor:"55,keyasint,omitempty"`
+	// BouncedRecipients is set in a bounce to the number of recipients that count
+	// toward Boundary.Unreturned if it fails.
+	BouncedRecipients int `cbor:"55,keyasint,omitempty"`
+	// Bounces lists the bounces about this message that have BouncedRecipients.
+	Bounces []mail.ID `cbor:"56,keyasint,omitempty" format:"2"`
 	// Recategorized is set if a resubmission's recipients were resolved again
 	// from the envelope instead of being copied from the original message.
 	Recategorized bool `cbor:"25,keyasint,omitempty"`
@@ -111,6 +115,33 @@ func (m *Message) Active() bool { return m.Status < StatusFinished }
 // HasNullSender reports whether the message has the null reverse-path, as
 // bounces do. No DSN may be generated for such a message (RFC 5321 §6.1).
 func (m *Message) HasNullSender() bool { return m.Envelope.ReversePath == "" }
+
+// IsDSN reports whether the message is a DSN that we generated.
+func (m *Message) IsDSN() bool { return !m.Origin.IsZero() && m.Request == 0 }
+
+// IsSubmitted reports whether the message comes from a client that may relay,
+// and that isn't passing on someone else's mail with XFORWARD.
+func (m *Message) IsSubmitted() bool {
+	// A milter that adds a recipient also sets Relay, whoever the client is.
+	mayRelay := m.Envelope.Relay && m.Trace.Client.Kind != mail.UntrustedClient
+	return mayRelay && m.Trace.Forwarded == mail.Forwarded{}
+}
+
+// IsOwn reports whether the message's sender is one of our own clients, rather
+// than an address that an outsider may have forged. Mail for our mailboxes needs
+// a login for that, since an inbound gateway is often allowed to relay too.
+func (m *Message) IsOwn() bool {
+	isRelayed := func(r Recipient) bool { return r.NextHop != "" }
+	return m.IsSubmitted() && (m.Trace.User != "" || slices.ContainsFunc(m.Recipients, isRelayed))
+}
+
+// HasFailures reports whether any recipient has failed or expired.
+func (m *Message) HasFailures() bool {
+	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.State == Failed || r.State == Expired })
+}
+
+// HoldStart returns the start of a finished message's current hold time.
+func (m *Message) HoldStart() mail.Time { return max(m.Finished, m.ShadowHoldStart, m.KeptAt) }
 
 // OriginalSender returns the envelope sender before any rewrite-sender setting
 // replaced it, or "" for the null sender.

@@ -40,10 +40,8 @@ func (m *Message) Indexes() []Key {
 		}
 		// A finished message expires one hold time after it finished, unless a
 		// resubmit request has pinned it or one of its deliveries is retained.
-		// In StatusShadowOnly, the hold time runs from ShadowHoldStart, which
-		// is otherwise zero.
 		if m.PinnedForRequest == 0 && !m.IsRetained() {
-			keys = append(keys, Tab(TabExpiry).Time(max(m.Finished, m.ShadowHoldStart)).ID(m.ID))
+			keys = append(keys, Tab(TabExpiry).Time(m.HoldStart()).ID(m.ID))
 		}
 	}
 

@@ -10,7 +10,8 @@ import (
 // A smart host counts as rejecting all mail once a RejectionRun has
 // MinAccountRejections recipients that clearly point to our account, or
 // MinRejections of any kind. The second is higher because a newsletter can have
-// several unknown recipients in a row.
+// several unknown recipients in a row. Members blame at most one recipient of
+// each message.
 const (
 	MinAccountRejections = 3
 	MinRejections        = 10
@@ -57,10 +58,3 @@ func (t *Tx) PutRejectionRun(r RejectionRun) { t.Put(rejectionsKey(r.NextHop), r
 
 // DeleteRejectionRun deletes a next hop's run.
 func (t *Tx) DeleteRejectionRun(nextHop string) { t.Delete(rejectionsKey(nextHop)) }
-
-// Unreturned describes held mail that expired without its senders being told.
-type Unreturned struct {
-	Recipients int       `cbor:"1,keyasint"`
-	From       mail.Time `cbor:"2,keyasint"` // when the oldest of the messages was accepted
-	Until      mail.Time `cbor:"3,keyasint"` // when the newest was accepted
-}

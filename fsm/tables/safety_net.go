@@ -136,3 +136,13 @@ func (t *Tx) RecordPurged(database string, at, heldSince mail.Time) {
 }
 
 func purgedKey(database string) Key { return Tab(tabPurged).Str(strings.ToLower(database)) }
+
+// HasDeliveries reports whether any mail has been delivered to database since
+// the given time. It only sees deliveries that the Safety Net still holds.
+func (t Tables) HasDeliveries(database string, since mail.Time) bool {
+	const noEnd = 0
+	for range t.SafetyNet(database, since, noEnd) {
+		return true
+	}
+	return false
+}

@@ -152,3 +152,14 @@ func isValidDomain(d string) bool {
 	}
 	return true
 }
+
+// WithoutDetail returns address without any "+detail". The server may not treat
+// the two alike, so the result is only suitable for counting, and must never be
+// delivered to.
+func WithoutDetail(address string) string {
+	plus, at := strings.IndexByte(address, '+'), strings.LastIndexByte(address, '@')
+	if plus <= 0 || plus > at {
+		return address
+	}
+	return address[:plus] + address[at:]
+}

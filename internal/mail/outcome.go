@@ -86,13 +86,16 @@ type Outcome struct {
 	Doubt Doubt `cbor:"15,keyasint,omitempty"`
 	// Encrypted is set if the connection to Remote used TLS.
 	Encrypted bool `cbor:"16,keyasint,omitempty"`
-	// Held is set if the next hop rejected the recipient, but its RetryRejected
-	// setting prevented a bounce. Result is then Deferred or Expired.
+	// Held is set if the next hop rejected the recipient, but we didn't bounce it
+	// because of that. Result is then Deferred or Expired.
 	Held bool `cbor:"17,keyasint,omitempty"`
 	// Blame is set if a smart host's rejection may apply to all our mail.
 	Blame Blame `cbor:"18,keyasint,omitempty"`
 	// ViaFallback is set if the attempt went to the fallback of Queue's next hop.
 	ViaFallback bool `cbor:"19,keyasint,omitempty"`
+	// RejectsAddress is set if one of our DSNs failed because its recipient's
+	// mailbox is unknown, disabled or full.
+	RejectsAddress bool `cbor:"20,keyasint,omitempty" format:"2"`
 }
 
 // Blame says how strongly a smart host's rejection suggests that it's refusing

@@ -34,7 +34,8 @@ type Envelope struct {
 
 	// Relay is set if the client may send to domains that the cluster doesn't
 	// handle. If it's false, such recipients fail when the message is routed,
-	// even if they were accepted by mistake at RCPT time.
+	// even if they were accepted by mistake at RCPT time. One of our DSNs has it
+	// set if it's for one of our own clients.
 	Relay bool `cbor:"5,keyasint,omitempty"`
 
 	EnvelopeID string      `cbor:"6,keyasint,omitempty"` // decoded ENVID (RFC 3461 §4.4); may be empty

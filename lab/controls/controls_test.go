@@ -49,6 +49,14 @@ var controls = []control{
 	{build.Edit{File: "cluster/leader/voters.go", Old: "!beat.Stalled && beat.Complete >= index", New: "!beat.Stalled && beat.CompleteActive >= index"},
 		[]string{"TestMemberLeavesOnlyWhenItsMailIsSafe"}, "content is lost when the old voters are removed"},
 
+	// The rules for relaying.
+	{build.Edit{File: "deliver/smarthost.go", Old: "return j.IsOwn || j.Outlook.RejectsAll ||", New: "return j.Outlook.RejectsAll ||"},
+		[]string{"TestMailOutlastsAFailureThatBlocksItsBounce"}, "mail fails although its bounce has no way out"},
+	{build.Edit{File: "deliver/attempt.go", Old: "if now >= j.Expires && outlastsExpiry(j, results) {", New: "if false {"},
+		[]string{"TestMailOutlastsAFailureThatBlocksItsBounce"}, "mail expires during a provider's outage"},
+	{build.Edit{File: "fsm/safetynet/expire.go", Old: "case t.IsKeptForSender(msg.Message):", New: "case false:"},
+		[]string{"TestUnreturnedMailIsKeptWhileTheStatusWarns"}, "mail is deleted although its sender was never told"},
+
 	// The rules for a Dovecot pair.
 	{build.Edit{File: "mailhost/replication/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
 		[]string{"TestClassifyDistinguishesLossFromDeletion"}, "a lost file passes for a deletion"},

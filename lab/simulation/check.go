@@ -434,7 +434,7 @@ func (p *process) leftovers() iter.Seq2[mail.Content, string] {
 		defer v.Close()
 		now := v.Tables.Applied().Time
 		for m := range v.Messages(mail.ID{}) {
-			late := m.Finished != 0 && max(m.Finished, m.ShadowHoldStart).Add(v.Params().SafetyNetHoldTime+time.Minute) < now
+			late := m.Finished != 0 && m.HoldStart().Add(v.Params().SafetyNetHoldTime+time.Minute) < now
 			if late && !m.IsRetained() && !yield(m.Content, "message "+m.ID.String()+" was retained past the hold time") {
 				return
 			}

@@ -19,8 +19,8 @@ import (
 // mailboxes is on all of their lists, since any of them may be the one that
 // hangs.
 //
-// Anyone can make us send DSNs, which would use up a smart host's limits ahead
-// of our own clients' mail. They get a wait list too, which is served last.
+// Mail that yields to new mail at a smart host's limits has wait lists too. See
+// turns.go.
 
 // backlog holds a Schedule's scan position and wait lists for one destination's
 // queue. Schedule.addScheduled moves the position back when a new attempt is
@@ -31,13 +31,15 @@ type backlog struct {
 	scanFrom  mail.Time
 	waitLists map[string][]tables.QueueEntry // scanned entries by mailbox, oldest first; no list is empty
 	listed    map[tables.QueueEntry][]string // the keys of the wait lists that each entry is on
+
+	turns     int // queries that have returned a job for this queue
+	nextRetry int // index of the retry list whose turn it is
 }
 
 const (
 	never           = mail.Time(math.MaxInt64)
-	noMailbox       = ""   // wait list for messages not held up by a busy mailbox, mostly those in flight; never busy
-	outsiderDSNs    = "<>" // wait list for messages that must go last; see isOutsiderDSN
-	maxBusyMessages = 250  // messages that one query may read only to find that they have to wait
+	noMailbox       = ""  // wait list for messages not held up by a busy mailbox, mostly those in flight; never busy
+	maxBusyMessages = 250 // messages that one query may read only to find that they have to wait
 )
 
 // mayBeDue reports whether the queue could have mail to deliver at now, either
@@ -66,18 +68,28 @@ func (b *backlog) unlist(entry tables.QueueEntry, mailbox string) {
 }
 
 // collectJobs adds delivery jobs for a destination until the query has limit
-// jobs in total. It serves the wait lists first, then resumes scanning the
-// queue, which is sorted by entry.Next, the time of the next attempt. Any room
-// that's left goes to the outsiderDSNs list.
+// jobs in total. It serves the mailboxes' wait lists first, then resumes scanning
+// the queue, which is sorted by entry.Next, the time of the next attempt. Any
+// room that's left goes to the mail that yields to it.
 func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
+	before := len(q.jobs)
+	if b.turns%turnsPerRetry == turnsPerRetry-1 {
+		q.serveRetries(b, to, min(before+1, limit))
+	}
+
 	for _, mailbox := range slices.Sorted(maps.Keys(b.waitLists)) {
-		if mailbox != outsiderDSNs {
+		if !isLaterList(mailbox) {
 			q.serveWaitList(b, mailbox, to, limit)
 		}
 	}
 	q.scanQueue(b, to, limit)
+
+	q.serveRetries(b, to, limit)
 	if len(b.waitLists[outsiderDSNs]) > 0 {
 		q.serveWaitList(b, outsiderDSNs, to, limit)
+	}
+	if len(q.jobs) > before {
+		b.turns++
 	}
 }
 
@@ -122,7 +134,8 @@ func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destinat
 	seen := 0
 	for ; seen < len(list) && !q.isBusy(mailbox); seen++ {
 		entry := list[seen]
-		isAdded := len(b.listed[entry]) > 1 && q.hasJob(entry.ID, to) // from another of its lists
+		// The job may have been added from another of its lists, or in an earlier pass.
+		isAdded := (len(b.listed[entry]) > 1 || isLaterList(mailbox)) && q.hasJob(entry.ID, to)
 		// entry.Next can be in the future if the clock was set back.
 		if entry.Next > q.now || isAdded || q.Skip(entry.ID, to) {
 			kept = append(kept, entry)

@@ -315,6 +315,9 @@ func (b *scheduleBench) bounce(kind mail.ClientKind, relay bool) {
 	}
 	original := submission(mail.Envelope{ReversePath: "sender@far.test", Recipients: []string{"bob@example.test"}, Relay: relay})
 	original.Trace.Client = mail.Client{Kind: kind, Name: "client"}
+	if kind == mail.UserClient {
+		original.Trace.User = "client"
+	}
 	id := b.Must(command.KindAccept, command.Accept{Submission: original}).ID
 
 	b.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{{

@@ -72,28 +72,28 @@ func (q *Queue) triggerDelayWarnings() {
 		if !q.Lease.Valid() {
 			continue
 		}
-		ids, next := q.delayedMessages(from)
+		v := q.State.View()
+		ids, next := delayedMessages(v, q.Self, from)
+		v.Close()
 		if q.proposeDelays(ids) {
 			from = next
 		}
 	}
 }
 
-// delayedMessages returns up to maxDelays of this member's messages that need a
+// delayedMessages returns up to maxDelays of a member's messages that need a
 // delay warning, scanning from the given ID. The next scan should start at
 // next.
-func (q *Queue) delayedMessages(from mail.ID) (ids []mail.ID, next mail.ID) {
-	v := q.State.View()
-	defer v.Close()
+func delayedMessages(v *tables.View, self mail.MemberID, from mail.ID) (ids []mail.ID, next mail.ID) {
 	p, now := v.Params(), v.Applied().Time
 	next = from
-	for m := range v.ActiveFrom(q.Self, from) {
+	for m := range v.ActiveFrom(self, from) {
 		isTooYoung := m.ID.Time() > now.Add(-p.DelayNotificationTimeout)
 		if isTooYoung || len(ids) == maxDelays {
 			return ids, m.ID
 		}
 		next = m.ID
-		if queue.NeedsDelayWarning(m, &p, now) {
+		if queue.NeedsDelayWarning(m, &p, now) && !waitsForBounceRoute(v, m) {
 			ids = append(ids, m.ID)
 		}
 	}

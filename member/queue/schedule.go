@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"mailraft/deliver"
-	"mailraft/deliver/dsn"
 	"mailraft/fsm/params"
 	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
@@ -320,8 +319,8 @@ type dueQuery struct {
 // longer exists or has to be rerouted first.
 //
 // If all the mailboxes are busy, it returns the wait lists that the message
-// belongs on. It does the same for a DSN that must go last, unless list, the one
-// being served, is already outsiderDSNs. Otherwise it returns nil.
+// belongs on. It does the same for a message that yields to new mail, unless
+// list, the one being served, is already the one for it. Otherwise it returns nil.
 func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination, list string) (waitsFor []string) {
 	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)
@@ -338,9 +337,9 @@ func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination, list string) (w
 		return nil
 	}
 
-	if list != outsiderDSNs && q.isOutsiderDSN(q.msg, to) {
+	if later := q.laterList(&j); later != "" && later != list {
 		q.busyMessages++
-		return []string{outsiderDSNs}
+		return []string{later}
 	}
 
 	// A job for this queue has no recipients, only DSNs to generate.
@@ -364,23 +363,6 @@ func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination, list string) (w
 
 	q.jobs = append(q.jobs, j)
 	return nil
-}
-
-// isOutsiderDSN reports whether m is a DSN that would count against a smart
-// host's limits, and is about mail from a client that may not relay. We assume
-// the latter if the original message is gone, as it can be after a long backlog.
-func (q *dueQuery) isOutsiderDSN(m *tables.Message, to deliver.Destination) bool {
-	if m.Origin.IsZero() || m.Request != 0 || to.Key.Kind() != mail.QueueRelay {
-		return false
-	}
-	if hop, _ := q.v.NextHop(to.Addr); !hop.IsLimited() {
-		return false
-	}
-
-	// Neither test is enough alone. An inbound gateway can be a trusted client,
-	// and a milter that adds a recipient sets Relay.
-	original, ok := q.v.Message(m.Origin)
-	return !ok || !original.Envelope.Relay || original.Trace.Client.Kind == mail.UntrustedClient
 }
 
 // orderTransactions applies the mailbox server's per-transaction recipient
@@ -420,115 +402,6 @@ func (q *dueQuery) chooseWaitLists(j deliver.Job) (mailboxes []string) {
 // counting both running ones and the jobs added by this query.
 func (q *dueQuery) isBusy(mailbox string) bool {
 	return q.Mailboxes[mailbox] >= deliver.MaxMailboxConcurrency
-}
-
-// newJob builds the job for those of m's recipients that are due at the given
-// destination.
-func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job {
-	if q.retry == nil {
-		q.retry, q.asOf = q.params.Schedule(), q.v.Applied().Index
-	}
-
-	j := deliver.Job{
-		ID:                 m.ID,
-		AsOf:               q.asOf,
-		Content:            m.Content,
-		ReversePath:        m.Envelope.ReversePath,
-		EightBit:           m.Envelope.EightBit,
-		UTF8:               m.Envelope.UTF8,
-		MayFold:            m.Envelope.MayFold,
-		EnvelopeID:         m.Envelope.EnvelopeID,
-		Return:             m.Envelope.Return,
-		Trace:              m.Trace,
-		Fields:             m.Fields,
-		Overlay:            m.Overlay,
-		Accepted:           m.Accepted,
-		Expires:            q.v.Settings().BounceTime(m, to.Key),
-		RetrySchedule:      q.retry,
-		Destination:        to,
-		TotalRecipients:    len(m.Recipients),
-		NullSender:         m.HasNullSender(),
-		Faults:             m.Faults,
-		EnvelopeRecipients: m.Envelope.Recipients,
-	}
-
-	if m.Request != 0 { // m is a resubmission, created by this resubmit request
-		request, _ := q.v.Request(m.Request)
-		j.SuppressDSN = true
-		j.Header = m.ResubmitHeader()
-		j.ResubmitRequest = m.Request
-		j.RequestedAt = request.Created
-		j.AllowDuplicates = request.AllowDuplicates
-	}
-	// Apart from resubmissions, only DSNs have m.Origin set. NotificationNextHop is
-	// the server, if any, that's configured to relay them.
-	isDSN := !m.Origin.IsZero() && m.Request == 0
-	j.ToNotificationHop = isDSN && to.Key == mail.QueueRelay.Key(q.params.NotificationNextHop)
-	if isDSN {
-		j.AlertSender = deliver.AlertSender{Name: dsn.SenderName, Address: q.params.AlertSender}
-	}
-	// j.Origin isn't the same as m.Origin. It's the message that m resubmits,
-	// or that m was split from when a large group was expanded.
-	if id := tables.OriginOf(m); id != m.ID {
-		j.Origin = id
-	}
-
-	// redirectedFrom[i] lists the recipients that were redirected to recipient
-	// i, directly or indirectly. Their deliveries must finish first.
-	redirectedFrom := map[int][]int{}
-	for i := range m.Recipients {
-		// RedirectedTo is a 1-based index, and zero ends the chain.
-		for n := m.Recipients[i].RedirectedTo; n > 0; n = m.Recipients[n-1].RedirectedTo {
-			redirectedFrom[n-1] = append(redirectedFrom[n-1], i)
-		}
-	}
-
-	usesDefaultRoute := false
-	for i := range m.Recipients {
-		r := &m.Recipients[i]
-		isDue := r.State == tables.Pending && r.NextAttempt <= q.now
-		if !isDue || r.Destination() != to.Key {
-			continue
-		}
-		dr := recipientOf(m, i)
-		dr.Attempts = r.Attempts
-		dr.RedirectedFrom = redirectedFrom[i]
-		// The next three fields express increasing certainty that the mailbox
-		// already has the message: an earlier delivery can't be ruled out, the
-		// whole message was sent without a clear reply, or a server accepted
-		// it.
-		dr.MayBeDuplicate = m.Accepted <= q.startedAt || m.MayHaveArrived(r)
-		dr.InDoubt = r.InDoubt
-		dr.DeliveredBefore = r.DeliveredBefore
-		dr.Detail = r.Detail
-		dr.Held = r.Held
-		usesDefaultRoute = usesDefaultRoute || !r.HasDomainRoute
-		if r.IsSubaddress && to.Database != "" {
-			dr.BaseAddress = directory.BaseAddress(q.v, r.Address, r.Address /* deliveredTo */)
-		}
-		dr.RejectionDoubt = r.RejectionDoubt            // why the last rejection wasn't trusted; unrelated to InDoubt
-		if to.Key == mail.FailQueue && r.Reply != nil { // this queue only generates bounces, using the stored reply
-			dr.Rejection, dr.BouncedByOperator = *r.Reply, r.BouncedByOperator
-		}
-		j.Recipients = append(j.Recipients, dr)
-	}
-
-	if to.Key.Kind() == mail.QueueRelay && !to.IsMX() {
-		hop, _ := q.v.NextHop(to.Addr)
-		j.RetryRejected = hop.RetryRejected
-		if hop.Rate != "" { // so that each transaction waits for its turn
-			j.MaxRecipients = hop.MaxRecipients
-		}
-		j.ToSmartHost = usesDefaultRoute || hop.Credential != "" || hop.RetryRejected
-	}
-	return j
-}
-
-// recipientOf converts m's i'th recipient, filling in only the fields shared by
-// deliveries and DSNs.
-func recipientOf(m *tables.Message, i int) deliver.Recipient {
-	r := &m.Recipients[i]
-	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, DSN: m.RequestedDSN(r)}
 }
 
 // NextHop returns the settings with which the deliverer connects to addr. An MX

@@ -26,8 +26,8 @@ import (
 // failing.
 //
 // A destination is down if the latest attempts to reach it failed (Failures
-// counts consecutive failures), and slow if its server responds but defers all
-// mail.
+// counts consecutive failures), and slow if a mailbox server responds but defers
+// all mail.
 //
 // Remote domains that we deliver to by MX lookup ("MX domains") are combined
 // into one entry. Some of them are always down, and the operator can't fix
@@ -35,7 +35,7 @@ import (
 // or several domains are unreachable and no other has responded.
 func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
 	flows := map[mail.QueueKey]api.Outflow{}
-	isBlocked := tables.Count(destinations, suggestsBlockedPort) >= api.MinFailingDomains
+	isBlocked := tables.Count(destinations, suggestsBlockedPort) >= tables.MinStalledDomains
 	for _, d := range destinations {
 		queue, hasServer := view.FlowQueue(d.Key)
 		if !hasServer {
@@ -139,8 +139,8 @@ func BounceRuns(state viewer, runs []deliver.BounceRun) (list []api.BounceRun) {
 }
 
 // UnusableDestinations returns the next hops and databases that this member has
-// mail for, but that are unreachable or deferring everything. MX domains are
-// combined into one entry. It's only included if at least api.MinFailingDomains
+// mail for, but that are unreachable or, for a database, deferring everything. MX domains are
+// combined into one entry. It's only included if at least tables.MinStalledDomains
 // are affected, and either DNS is down (dnsFailingSince is nonzero) or no other
 // domain has responded since. A next hop such as mx:relay.example, which an
 // administrator has named, is listed like any other next hop.
@@ -169,19 +169,20 @@ func UnusableDestinations(
 		}
 
 		u := api.UnusableDestination{Name: destinationName(d.Key), Queue: d.Key, Since: since, Error: d.Reply.String()}
+		u.LoginRejected = d.LoginRejected
 		if isCombined {
 			domains = append(domains, u)
 		} else {
 			list = append(list, u)
 		}
 	}
-	if len(domains) < api.MinFailingDomains {
+	if len(domains) < tables.MinStalledDomains {
 		return list
 	}
 
 	// The problem only began when enough domains were failing.
 	slices.SortFunc(domains, func(a, b api.UnusableDestination) int { return cmp.Compare(a.Since, b.Since) })
-	last := domains[api.MinFailingDomains-1]
+	last := domains[tables.MinStalledDomains-1]
 	all := api.UnusableDestination{Name: fmt.Sprintf("the Internet (%d domains tried)", len(domains)), Since: last.Since, Error: last.Error}
 	if isDNSDown {
 		all.Since, all.Error = max(all.Since, mail.At(dnsFailingSince)), "no DNS resolver is responding"

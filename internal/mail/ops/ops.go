@@ -78,7 +78,7 @@ const (
 	Readmit Op = "readmit"
 	Revoke  Op = "revoke"
 	// ConfirmLoss clears the warning that mail may be missing because members
-	// were rolled back to older disks, or because held mail has expired.
+	// were rolled back to older disks, or because it was neither relayed nor returned.
 	ConfirmLoss Op = "confirm-loss"
 	// ConfirmTime accepts a forward jump in the members' clocks.
 	ConfirmTime   Op = "confirm-time"

@@ -29,11 +29,15 @@ func TestBlockedOutgoingMailIsReported(t *testing.T) {
 		"greylisting":                   {domains: 50, sender: anna, status: "4.7.1", age: time.Hour},
 		"a few dead domains":            {domains: 4, sender: anna, status: "4.4.1", age: 40 * time.Hour},
 		"many, and the cluster is idle": {domains: 50, sender: anna, status: "4.4.1", age: 40 * time.Hour, isRelaying: true},
-		"many, and the cluster is busy": {domains: 5, sender: anna, status: "4.4.1", age: stuckAge, incoming: maxRelaySearch, isRelaying: true},
+		"many, and the cluster is busy": {domains: 5, sender: anna, status: "4.4.1", age: stuckAge, incoming: 100, isRelaying: true},
+		"the backlog grows":             {domains: 5, sender: anna, status: "4.7.1", age: stuckAge, incoming: 10_001, isReported: true},
 		"bounces to dead domains":       {domains: 50, status: "4.4.1", age: 40 * time.Hour},
-		"full mailboxes":                {domains: 50, sender: anna, status: mailboxFull, age: 40 * time.Hour},
+		"the reply blames a mailbox":    {domains: 50, sender: anna, status: "4.2.1", age: stuckAge, isReported: true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if c.incoming > 100 && testing.Short() {
+				t.Skip("sends 10,000 messages")
+			}
 			b := admintest.New(t)
 			b.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{{Name: "*", Kind: api.Relay, NextHop: "mx:"}}})
 			var count uint16

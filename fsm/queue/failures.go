@@ -1,0 +1,122 @@
+package queue
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+)
+
+// This file records relay outcomes in their next hop's tables.HopRecord.
+
+const (
+	// maxFailures limits each list in a record. It leaves some to spare, so that a
+	// stall doesn't start over when one of its messages is deleted or expires.
+	maxFailures = 10
+	// pruneInterval limits how often we read the listed messages, which can be large.
+	pruneInterval = time.Minute
+)
+
+// updateHopRecord records the outcomes of an attempt that member by made for m.
+// Call it before applying them to m. An attempt only has one destination.
+func updateHopRecord(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome, by mail.MemberID) {
+	var deferred, relayed []int // recipients
+	for _, o := range outcomes {
+		if !hasRecipient(m, o.Recipient) {
+			continue
+		}
+		switch r := &m.Recipients[o.Recipient]; {
+		case r.State != tables.Pending || r.Destination().NextHop() == "" || hasMoved(r, o):
+		case o.Result == mail.Deferred:
+			deferred = append(deferred, o.Recipient)
+		case o.Result.IsSuccess() && !m.HasNullSender():
+			relayed = append(relayed, o.Recipient)
+		}
+	}
+
+	if len(relayed) > 0 {
+		recordSuccess(t, &m.Recipients[relayed[0]], by)
+	}
+	if len(deferred) > 0 {
+		recordDeferrals(t, m, deferred, by, len(relayed) > 0)
+	}
+}
+
+// recordSuccess ends the stalls that relaying r has disproved.
+func recordSuccess(t *tables.Tx, r *tables.Recipient, by mail.MemberID) {
+	h := t.HopRecord(r.RecordedHop())
+	if !h.IsDeferring && len(h.MemberFailures) == 0 {
+		return // the usual case, which must not cost a write
+	}
+
+	if n := h.MinFailures(); len(h.Failures) >= n && t.Now().Sub(h.Failures[n-1].At) >= tables.LongStall {
+		h.StallEnded = t.Now()
+	}
+	if h.IsDeferring {
+		h.Worked = t.Now()
+	}
+	if r.Attempts == 0 {
+		h.WorkedAtOnce = t.Now()
+	}
+	h.IsDeferring, h.Failures = false, nil
+	h.MemberFailures = slices.DeleteFunc(h.MemberFailures, func(f tables.Failure) bool { return f.Member == by })
+	prune(t, &h)
+	t.PutHopRecord(h)
+}
+
+// recordDeferrals adds m to the lists of failures, given the indexes of its
+// deferred recipients. A message that was partly relayed is no sign of a stall.
+func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.MemberID, isPartlyRelayed bool) {
+	h := t.HopRecord(m.Recipients[recipients[0]].RecordedHop())
+	h.IsDeferring = true
+	prune(t, &h)
+	if m.HasNullSender() || isPartlyRelayed {
+		recipients = nil
+	}
+
+	for _, i := range recipients {
+		r := &m.Recipients[i]
+		f := tables.Failure{ID: m.ID, Index: i, Member: by, At: t.Now()}
+		isNew := r.Attempts == 0
+		if h.NextHop == tables.AllMXDomains {
+			// On a quiet night, the only attempts are retries for dead domains.
+			f.Target = xxhash.Sum64String(r.NextHop)
+			if isNew && isFurtherFailure(h.Failures, f) {
+				h.Failures = append(h.Failures, f)
+			}
+			break
+		}
+
+		f.Target = xxhash.Sum64String(directory.AddressKey(mail.WithoutDetail(r.Address)))
+		if isFurtherFailure(h.Failures, f) {
+			h.Failures = append(h.Failures, f)
+		}
+		own := slices.DeleteFunc(slices.Clone(h.MemberFailures), func(x tables.Failure) bool { return x.Member != by })
+		if isNew && isFurtherFailure(own, f) {
+			h.MemberFailures = append(h.MemberFailures, f)
+		}
+	}
+	t.PutHopRecord(h)
+}
+
+// isFurtherFailure reports whether list has room for f, and has neither its
+// message nor its recipient yet.
+func isFurtherFailure(list []tables.Failure, f tables.Failure) bool {
+	isRelated := func(x tables.Failure) bool { return x.ID == f.ID || x.Target == f.Target }
+	return len(list) < maxFailures && !slices.ContainsFunc(list, isRelated)
+}
+
+// prune removes the failures that are over, to make room for current ones.
+func prune(t *tables.Tx, h *tables.HopRecord) {
+	if t.Now().Sub(h.Pruned) < pruneInterval {
+		return
+	}
+	isOver := func(f tables.Failure) bool { return t.FailingReply(h.NextHop, f) == nil }
+	h.Failures = slices.DeleteFunc(h.Failures, isOver)
+	h.MemberFailures = slices.DeleteFunc(h.MemberFailures, isOver)
+	h.Pruned = t.Now()
+}

@@ -1,0 +1,158 @@
+package tables
+
+import (
+	"iter"
+	"slices"
+	"time"
+
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+)
+
+// Servers give the same reply codes for one bad message and for a blocked
+// account, so the codes can't tell us whether mail is getting through. This file
+// goes by outcomes instead: a next hop has stalled if several unrelated messages
+// keep failing there, and no other has left since.
+
+const (
+	// MinStalledMessages is how many messages, to different recipients, must be
+	// failing at a next hop.
+	MinStalledMessages = 3
+	// MinStalledDomains replaces it for AllMXDomains, some of which are always dead.
+	MinStalledDomains = 5
+	// LongStall is how long a stall must last to be more than greylisting or a restart.
+	LongStall = 15 * time.Minute
+)
+
+// AllMXDomains is the next hop that stands for all recipients' own MX hosts.
+const AllMXDomains = directory.MX + ":"
+
+// HopRecord holds a next hop's recent outcomes. Only mail that has a sender
+// counts as a Failure or a success, because a provider that refuses our senders
+// may still accept the DSNs about their mail.
+type HopRecord struct {
+	NextHop string `cbor:"1,keyasint,omitempty" format:"2"` // from Recipient.RecordedHop
+	// Failures lists the first deferrals since any member's last success.
+	Failures []Failure `cbor:"2,keyasint,omitempty" format:"2"`
+	// MemberFailures lists, for each member, the first deferrals of new mail since
+	// its own last success.
+	MemberFailures []Failure `cbor:"3,keyasint,omitempty" format:"2"`
+	// Worked is the time of the first success since the latest deferral of any
+	// mail, or of an earlier one if IsDeferring is set.
+	Worked      mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
+	IsDeferring bool      `cbor:"5,keyasint,omitempty" format:"2"`
+	// WorkedAtOnce is the time of the latest success at a first attempt. It's only
+	// kept up to date while there are MemberFailures.
+	WorkedAtOnce mail.Time `cbor:"6,keyasint,omitempty" format:"2"`
+	StallEnded   mail.Time `cbor:"7,keyasint,omitempty" format:"2"` // of the latest one that lasted LongStall
+	Pruned       mail.Time `cbor:"8,keyasint,omitempty" format:"2"` // when outdated failures were last removed
+}
+
+// Failure identifies a deferred recipient. It may have left the queue since.
+type Failure struct {
+	ID     mail.ID       `cbor:"1,keyasint,omitzero" format:"2"`
+	Index  int           `cbor:"2,keyasint,omitempty" format:"2"` // into the message's recipients
+	Target uint64        `cbor:"3,keyasint,omitempty" format:"2"` // hash of its address, or of its domain for AllMXDomains
+	Member mail.MemberID `cbor:"4,keyasint,omitempty" format:"2"` // made the attempt
+	At     mail.Time     `cbor:"5,keyasint,omitempty" format:"2"`
+}
+
+// RecordedHop returns the next hop whose HopRecord covers r, or "" if r isn't
+// relayed. A host that an administrator has named, such as mx:relay.example, is
+// a next hop like any other.
+func (r *Recipient) RecordedHop() string {
+	hop := directory.NextHopKey(r.Destination().NextHop())
+	if a, err := mail.ParseAddress(r.Address); err == nil && hop == AllMXDomains+directory.DomainKey(a.Domain) {
+		return AllMXDomains
+	}
+	return hop
+}
+
+// hopRecords returns the key prefix of the records. Format 1 has no such table,
+// so until the cluster switches, each member keeps them as local rows. That's
+// safe because no replicated row depends on them.
+func (t Tables) hopRecords() Key {
+	if t.Settings().Boundary.UsesFormat(2) {
+		return Tab(tabHopRecord)
+	}
+	return slices.Clone(LocalHopRecords)
+}
+
+// LocalHopRecords is the key prefix of the records in format 1.
+var LocalHopRecords = Key{'l', tabHopRecord}
+
+// HopRecord returns a next hop's record, which is empty if it has never deferred mail.
+func (t Tables) HopRecord(nextHop string) HopRecord {
+	h, _ := load[HopRecord](t, t.hopRecords().Text(nextHop))
+	h.NextHop = nextHop
+	return h
+}
+
+// HopRecords iterates over the records, including those of next hops that are no longer used.
+func (t Tables) HopRecords() iter.Seq[HopRecord] { return Rows[HopRecord](t, t.hopRecords()) }
+
+// PutHopRecord writes h.
+func (t *Tx) PutHopRecord(h HopRecord) { t.Put(t.hopRecords().Text(h.NextHop), h) }
+
+// FailingReply returns the last reply for f's recipient, or nil if we're no longer
+// trying to deliver it to nextHop.
+func (t Tables) FailingReply(nextHop string, f Failure) *mail.Reply {
+	m, ok := t.Message(f.ID)
+	if !ok || m.Suspension != nil || f.Index >= len(m.Recipients) {
+		return nil
+	}
+	r := &m.Recipients[f.Index]
+	if r.State != Pending || r.RecordedHop() != nextHop || t.Settings().IsSuspended(r.Destination()) {
+		return nil
+	}
+	return r.Reply
+}
+
+// Stall describes mail that keeps failing at a next hop.
+type Stall struct {
+	Member *Member // nil unless other members are getting through
+	Since  mail.Time
+	Reply  mail.Reply // the latest for one of the messages
+}
+
+// Stalls returns h's stalls, however brief so far. One that affects all members
+// comes first.
+func (t Tables) Stalls(h HopRecord) (stalls []Stall) {
+	if failures, reply := t.stillFailing(h, h.Failures); failures != nil {
+		stalls = append(stalls, Stall{Since: failures[len(failures)-1].At, Reply: reply})
+	}
+
+	for _, m := range t.Settings().Members {
+		own := slices.DeleteFunc(slices.Clone(h.MemberFailures), func(f Failure) bool { return f.Member != m.ID })
+		failures, reply := t.stillFailing(h, own)
+		// Greylisting fails every member's new mail, and a total outage can overlap
+		// with one last success. Neither is this member's problem.
+		if failures != nil && h.WorkedAtOnce >= failures[1].At {
+			stalls = append(stalls, Stall{Member: &m, Since: failures[0].At, Reply: reply})
+		}
+	}
+	return stalls
+}
+
+// stillFailing returns as many of the oldest current failures as it takes to
+// make a stall, and the reply for the last one. It returns nil if there are too few.
+func (t Tables) stillFailing(h HopRecord, failures []Failure) (current []Failure, _ mail.Reply) {
+	for _, f := range failures {
+		reply := t.FailingReply(h.NextHop, f)
+		if reply == nil {
+			continue
+		}
+		if current = append(current, f); len(current) == h.MinFailures() {
+			return current, *reply
+		}
+	}
+	return nil, mail.Reply{}
+}
+
+// MinFailures returns how many failures make a stall.
+func (h HopRecord) MinFailures() int {
+	if h.NextHop == AllMXDomains {
+		return MinStalledDomains
+	}
+	return MinStalledMessages
+}

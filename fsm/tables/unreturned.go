@@ -1,0 +1,31 @@
+package tables
+
+import (
+	"slices"
+
+	"mailraft/internal/mail"
+)
+
+// Unreturned describes mail that failed without its senders being told.
+type Unreturned struct {
+	Recipients int       `cbor:"1,keyasint"`
+	From       mail.Time `cbor:"2,keyasint"` // when the oldest of the messages was accepted
+	Until      mail.Time `cbor:"3,keyasint"` // when the newest was accepted
+}
+
+// IsKeptForSender reports whether m must outlast its hold time, because it has
+// failed and its sender may not know. That's so while a bounce is queued, and
+// while Boundary.Unreturned covers the time at which m was accepted.
+func (t Tables) IsKeptForSender(m *Message) bool {
+	b := &t.Settings().Boundary
+	if !b.UsesFormat(2) || !m.IsOwn() || !m.HasFailures() {
+		return false
+	}
+	if u := b.Unreturned; u != nil && u.From <= m.ID.Time() && m.ID.Time() <= u.Until {
+		return true
+	}
+	return slices.ContainsFunc(m.Bounces, func(id mail.ID) bool {
+		bounce, ok := t.Message(id)
+		return ok && bounce.Active()
+	})
+}

@@ -1,0 +1,4 @@
+package queue
+
+// DelayedMessages lets the relay tests request delay warnings as a member does.
+var DelayedMessages = delayedMessages
