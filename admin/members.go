@@ -512,16 +512,16 @@ func compareStates(c *call, _ api.ChangeRequest) (api.Hashes, error) {
 }
 
 // planRollbackConfirmation plans to clear the warning that mail may be missing
-// because members were rolled back to older disks, and the one about held mail
-// that expired unnoticed. A Rollback command that names no member or time
-// acknowledges both.
+// because members were rolled back to older disks, and the one about mail that
+// was neither relayed nor returned. A Rollback command that names no member or
+// time acknowledges both.
 func planRollbackConfirmation(p *plan, req api.ChangeRequest) error {
 	b, _ := p.view.Boundary()
 	switch isRolledBack := b.Rollback != nil && b.Rollback.Confirmed == 0; {
 	case !isRolledBack && b.Unreturned == nil:
 		return api.Conflictf("nothing to confirm: no mail is reported as missing")
 	case isRolledBack && b.Unreturned != nil:
-		p.warnf("this dismisses two warnings: mail may be missing after a restart from outdated disks, and held mail has expired")
+		p.warnf("this dismisses two warnings: mail may be missing after a restart from outdated disks, and mail was not returned")
 	}
 	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
 		command.KindRollback, command.Rollback{By: req.By, Reason: req.Reason})

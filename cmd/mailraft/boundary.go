@@ -52,7 +52,7 @@ func boundaryCommand() *cli.Command {
 		newChange("finish-upgrade",
 			"switch to the new data format now instead of after a week; you cannot downgrade afterward",
 			noArguments, sendEmptyRequest("/v1/upgrade/finish")),
-		newChange("confirm-loss", "clear the warnings about mail lost by restoring all members from disk images, or by held mail expiring",
+		newChange("confirm-loss", "clear the warnings about mail lost by restoring members from disk images, or neither relayed nor returned",
 			noArguments, sendEmptyRequest("/v1/rollback/confirm")),
 		newChange("confirm-time", "accept a forward clock jump immediately; cluster time can never be set back",
 			noArguments, sendEmptyRequest("/v1/time/confirm")),

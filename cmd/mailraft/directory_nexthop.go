@@ -73,7 +73,7 @@ func nextHopKind() objectKind[api.NextHop] {
 			boolFlag("no-dsn", "do not use the server's DSN extension"),
 			clearableFlag("rate", "maximum `RATE` of messages from all members together, such as 30/1m; empty for no limit"),
 			intFlag("connections-max", "maximum `NUMBER` of connections from all members together; 0 for no limit"),
-			boolFlag("retry-rejected", "keep rejected mail queued, unless the server blames the recipient or the message"),
+			boolFlag("retry-rejected", "always keep rejected mail queued, unless the server blames the recipient or the message"),
 			clearableFlag("fallback", "`URL` of a smart host to use if connecting or logging in fails; empty for none"),
 		},
 		put: putNextHop,

@@ -42,7 +42,7 @@ smarthost:
     scope: ""
   clientCertSecret: "" # keys "tls.crt" and "tls.key": a TLS client certificate, with or without user
   # More settings for this next hop, in the format of "mailraft directory export". See docs/standalone/relay.md.
-  settings: {} # such as {retry_rejected: true, rate: 10/1s, connections_max: 6}
+  settings: {} # such as {rate: 10/1s, connections_max: 6}
 
 # The mailbox server for your own domains. Anyone who can reach port 25 may send to them.
 lmtp:

@@ -148,7 +148,7 @@ func (s *relaySite) installRelay() {
 			h.dir, s.files, relayAccount.Secret, secret, s.Block("install -m 640")))
 		// These hosts all have the same system hostname.
 		h.writeConfig(fmt.Sprintf("name = \"mx%d\"\nhostname = \"mx%[1]d.example.org\"\n%s", h.i+1, config))
-		writeText(s.t, filepath.Join(h.dir, "etc", "settings.json"), s.Block(`"parameters"`), 0o644)
+		writeText(s.t, filepath.Join(h.dir, "etc", "settings.json"), s.Block(`"domains"`), 0o644)
 		h.run(s.Block("systemctl enable"), nil)
 	}
 	s.awaitOutput("mailraft status", "3 of 3 voters up")
@@ -161,10 +161,10 @@ func (s *relaySite) installRelay() {
 	s.must(s.checkAlerts("", len(s.hosts)))
 }
 
-// addNewsAndFallback follows "Add a newsletter queue and a fallback".
+// addNewsAndFallback follows "Optional settings" and "Add a newsletter queue and a fallback".
 func (s *relaySite) addNewsAndFallback() {
 	var settings map[string]json.RawMessage
-	s.must(json.Unmarshal([]byte(s.Block(`"parameters"`)), &settings))
+	s.must(json.Unmarshal([]byte("{"+s.Block(`"parameters"`)+"}"), &settings))
 	s.must(json.Unmarshal([]byte("{"+s.Block(`"sender_routes"`)+"}"), &settings))
 	text, err := json.Marshal(settings)
 	s.must(err)

@@ -118,7 +118,7 @@ func (s *relaySite) bounceUnknownRecipient() {
 		--auth --user app --passwordeval 'echo ` + applicationPassword + `' --from app@example.org ` + provider.UnknownUser + "@example.com")
 
 	bounce := s.awaitDeliveries(s.provider, relayAccount, "app@example.org")[0]
-	if bounce.From != "mailraft@example.org" || !strings.Contains(bounce.Text, "Status: 5.1.1") {
+	if bounce.From != "" || !strings.Contains(bounce.Text, "Status: 5.1.1") {
 		s.t.Errorf("unexpected bounce from <%s>:\n%s", bounce.From, bounce.Text)
 	}
 	s.awaitHealthy()

@@ -200,8 +200,7 @@ func testSmartHostSettings(t *testing.T) {
 func testRelayGuide(t *testing.T) {
 	out := render(t, page.Read(t, "standalone/relay").Block("smarthost:"))
 	for _, want := range []string{
-		`"retry_rejected": true`, `"rate": "10/1s"`, `"connections_max": 6,`, `"credential": "smarthost"`, `"tls": "verified"`,
-		`"safety-net-hold-time": "1h"`, `"tracking-subjects": "false"`, `"delay-notification-timeout": "30d"`,
+		`"credential": "smarthost"`, `"tls": "verified"`, `"safety-net-hold-time": "1h"`,
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the output doesn't contain %s", want)

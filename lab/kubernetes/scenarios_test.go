@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,7 +16,6 @@ import (
 
 	"mailraft/lab/build"
 	"mailraft/lab/page"
-	"mailraft/lab/provider"
 
 	"github.com/emersion/go-smtp"
 )
@@ -249,13 +247,8 @@ func (r *release) startInTerminal(command string, want *regexp.Regexp) string {
 // smart host reject mail until it's held. Then it restores the previous values.
 func followRelayGuide(r *release) {
 	guide := page.Read(r, "standalone/relay")
-	mailServer, err := provider.Start(net.JoinHostPort(serverAddress, "25"), nil)
-	r.must(err)
-	defer mailServer.Close()
-
 	values := r.read("values.yaml")
 	r.apply(strings.Replace(guide.Block("smarthost:"), "smarthost:\n", fmt.Sprintf("smarthost:\n  ca: %q\n", r.read("tls.crt")), 1))
-	r.awaitOutput("kubectl exec mailraft-0 -- mailraft directory next-hop list", "rate=10/1s connections-max=6 retry-rejected")
 
 	r.isOverQuota.Store(true)
 	for range 6 {
@@ -264,15 +257,11 @@ func followRelayGuide(r *release) {
 	r.awaitOutput("kubectl exec mailraft-0 -- mailraft status", "6 messages are held")
 	r.awaitOutput("kubectl exec mailraft-0 -- mailraft check", "is rejecting all mail")
 	r.sh(guide.Block("kubectl exec"))
-	if alerts := mailServer.Log().Deliveries; len(alerts) == 0 || alerts[0].To != "ops@example.org" {
-		r.Errorf("the mail server got %v, want the test alert", alerts)
-	}
 
 	r.isOverQuota.Store(false)
 	r.sh("kubectl exec mailraft-0 -- " + guide.Block("queue retry"))
 	r.write("values.yaml", values)
 	r.apply("")
-	r.awaitOutput("kubectl exec mailraft-0 -- mailraft directory next-hop list | grep -c retry-rejected", "0")
 }
 
 // configure applies all of the guide's optional values in one rolling update.

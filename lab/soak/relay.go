@@ -75,8 +75,8 @@ m3 = %[11]q
 `
 	settingsTemplate = `{
   "parameters": {"safety-net-hold-time": "5m", "message-expiration-timeout": "20m", "tracking-hold-time": "1h",
-    "tracking-subjects": "false", "alert-sender": "mailraft@example.org"},
-  "next_hops": [{"address": %[1]q, "credential": "provider", "retry_rejected": true, "rate": "%[2]d/1s", "connections_max": %[3]d}],
+    "tracking-subjects": "false"},
+  "next_hops": [{"address": %[1]q, "credential": "provider", "rate": "%[2]d/1s", "connections_max": %[3]d}],
   "domains": [{"name": "*", "kind": "relay", "next_hop": %[1]q}]
 }
 `
