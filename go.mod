@@ -2,6 +2,9 @@ module mailraft
 
 go 1.27.0
 
+// Some mail servers' certificates have a negative serial number, which OpenSSL accepts.
+godebug x509negativeserial=1
+
 require (
 	github.com/BurntSushi/toml v1.6.0
 	github.com/cespare/xxhash/v2 v2.3.0

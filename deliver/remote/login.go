@@ -146,7 +146,7 @@ func tokenError(to target, err error) error {
 }
 
 func (t *Transport) connectAndLogIn(ctx context.Context, to target, c Credential) (*session, error) {
-	s, err := t.connect(ctx, to, !to.settings.ImplicitTLS() /* startTLS */, c.Certificate)
+	s, err := t.connect(ctx, to, tlsMode{startTLS: true, cert: c.Certificate})
 	if err != nil {
 		return nil, err
 	}

@@ -260,6 +260,8 @@ func TestProbeWithoutCredential(t *testing.T) {
 		t.Fatal(err)
 	}
 	new(fakeServer).serve(t, listener)
+	older := config.Clone() // rejects us during the handshake, rather than after it
+	older.MaxVersion = tls.VersionTLS12
 	closing := &fakeServer{tls: config, script: script{"connect": "421 4.3.2 shutting down"}}
 	closingTLS, err := tls.Listen("tcp", "127.0.0.1:0", serverTLS(t))
 	if err != nil {
@@ -272,6 +274,7 @@ func TestProbeWithoutCredential(t *testing.T) {
 	for addr, isHealthy := range map[string]bool{
 		"lmtp://" + (&fakeServer{tls: config}).listen(t): true,
 		"lmtps://" + listener.Addr().String():            true,
+		"lmtps://" + new(fakeServer).listenTLS(t, older): true,
 		"lmtp://" + closing.listen(t):                    false,
 		"lmtps://" + closingTLS.Addr().String():          false,
 		"lmtps://" + closing.listen(t):                   false, // doesn't speak TLS

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,9 +36,9 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 		// Without one, we skip STARTTLS. With implicit TLS, we have to settle for
 		// a server that's alive enough to turn us away.
 		c, loadErr := t.loadCredential(to)
-		startTLS := to.settings.Policy() >= directory.TLSRequired && !to.settings.ImplicitTLS() && loadErr == nil
-		s, err = t.connect(ctx, to, startTLS, c.Certificate)
-		if loadErr != nil && isTLSAlert(err) {
+		startTLS := to.settings.Policy() >= directory.TLSRequired && loadErr == nil
+		s, err = t.connect(ctx, to, tlsMode{startTLS: startTLS, cert: c.Certificate})
+		if loadErr != nil && isTLSAlert(cmp.Or(handshakeFailure(err), err)) {
 			return nil
 		}
 	}

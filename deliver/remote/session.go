@@ -3,7 +3,6 @@ package remote
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -41,7 +40,6 @@ type session struct {
 	// no earlier message can have caused. See account.go.
 	firstRefusal mail.Reply
 
-	clientCert       *tls.Certificate // presented if the server asks for one; may be nil
 	sentClientCert   bool
 	loginDescription string // how we logged in
 
@@ -51,9 +49,6 @@ type session struct {
 	// reports whether the server spoke or hung up.
 	stopWatching func(grace time.Duration) bool
 }
-
-// errStartTLS marks a failure that falling back to plaintext would avoid.
-var errStartTLS = errors.New("STARTTLS failed")
 
 // setupError wraps an error in the greeting, EHLO or TLS negotiation. It
 // records which of the server's addresses accepted the connection, so that the
@@ -73,28 +68,19 @@ func peerOf(c net.Conn) netip.Addr {
 }
 
 // openSession connects to a server and logs in if the target has a credential.
-// With opportunistic TLS (RFC 7435), it reconnects in plaintext if STARTTLS
-// fails.
 func (t *Transport) openSession(ctx context.Context, to target) (*session, error) {
-	if to.settings.Credential != "" {
+	switch policy := to.settings.Policy(); {
+	case to.settings.Credential != "":
 		return t.openWithCredential(ctx, to)
+	case policy == directory.TLSMay:
+		return t.connectOpportunistically(ctx, to)
+	default:
+		return t.connect(ctx, to, tlsMode{startTLS: policy >= directory.TLSRequired})
 	}
-
-	policy := to.settings.Policy()
-	// Try STARTTLS unless TLS is disabled or implicit.
-	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.settings.ImplicitTLS(), nil /* cert */)
-	if errors.Is(err, errStartTLS) && policy == directory.TLSMay {
-		reason := err
-		if s, err = t.connect(ctx, to, false /* startTLS */, nil /* cert */); err == nil {
-			s.tlsDescription = describePlaintext(reason.Error())
-		}
-	}
-	return s, err
 }
 
-// connect dials the server, reads the greeting and sends EHLO. If startTLS is
-// set, it then negotiates STARTTLS. cert is the client certificate, if any.
-func (t *Transport) connect(ctx context.Context, to target, startTLS bool, cert *tls.Certificate) (_ *session, err error) {
+// connectOnce dials the server, reads the greeting, sends EHLO and negotiates TLS.
+func (t *Transport) connectOnce(ctx context.Context, to target, mode tlsMode) (_ *session, err error) {
 	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	raw, err := t.dial(dialCtx, to.dialNetwork(), to.dialAddress())
@@ -117,16 +103,11 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool, cert 
 		helloName:        cmp.Or(to.settings.HELOName, t.Host),
 		opened:           time.Now(),
 		tlsDescription:   describePlaintext("off"),
-		clientCert:       cert,
 		loginDescription: "connected without logging in",
 	}
 	if to.settings.ImplicitTLS() {
-		config, err := to.tlsConfig()
-		if err != nil {
+		if err := s.handshake(ctx, mode); err != nil {
 			return nil, err
-		}
-		if err := s.handshake(config); err != nil {
-			return nil, tlsPolicyError(to, err)
 		}
 	}
 	if _, err := s.conn.readReply(&command{wantCode: "220", timeout: greetingTimeout}); err != nil {
@@ -135,8 +116,8 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool, cert 
 	if err := s.hello(); err != nil {
 		return nil, err
 	}
-	if startTLS {
-		if err := s.startTLS(); err != nil {
+	if mode.startTLS && !s.encrypted {
+		if err := s.startTLS(ctx, mode); err != nil {
 			return nil, err
 		}
 	}
@@ -182,38 +163,32 @@ func (s *session) offers(extension string) bool {
 	return offered
 }
 
-// startTLS upgrades the connection to TLS (RFC 3207) according to the target's
-// policy. A server that doesn't offer STARTTLS is an error only if TLS is
-// required.
-func (s *session) startTLS() error {
-	required := s.target.settings.Policy() >= directory.TLSRequired
+// startTLS upgrades the connection to TLS (RFC 3207) and repeats EHLO. A server
+// that doesn't offer STARTTLS is an error only if TLS is required.
+func (s *session) startTLS(ctx context.Context, mode tlsMode) error {
 	if !s.offers("STARTTLS") {
-		if required {
+		if s.target.settings.Policy() >= directory.TLSRequired {
 			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, but the settings for its address require TLS", s.serverName)
 		}
 		s.tlsDescription = describePlaintext("not offered")
 		return nil
 	}
 
-	config, err := s.target.tlsConfig()
-	if err != nil {
+	if err := s.requestTLS(); err != nil {
+		return newTLSError(s.target, err)
+	}
+	if err := s.handshake(ctx, mode); err != nil {
 		return err
 	}
-
-	err = s.encrypt(config)
-	if err != nil && required {
-		return tlsPolicyError(s.target, err)
-	}
-	if err != nil {
-		return fmt.Errorf("%w: %w", errStartTLS, err)
+	if err := s.hello(); err != nil {
+		return newTLSError(s.target, err)
 	}
 	return nil
 }
 
-// encrypt sends STARTTLS, performs the handshake and repeats EHLO. It fails if
-// any plaintext follows the STARTTLS reply, since an attacker could have
-// injected it.
-func (s *session) encrypt(config *tls.Config) error {
+// requestTLS sends STARTTLS. It fails if any plaintext follows the reply, since
+// an attacker could have injected it.
+func (s *session) requestTLS() error {
 	r, err := s.runDialogue("STARTTLS")
 	if err != nil {
 		return err
@@ -221,13 +196,7 @@ func (s *session) encrypt(config *tls.Config) error {
 	if r.Code != 220 {
 		return errors.New(r.String())
 	}
-	if err := s.conn.checkUnsolicited(); err != nil {
-		return err
-	}
-	if err := s.handshake(config); err != nil {
-		return err
-	}
-	return s.hello()
+	return s.conn.checkUnsolicited()
 }
 
 // logIn authenticates (RFC 4954) using XOAUTH2 for a token, and otherwise PLAIN

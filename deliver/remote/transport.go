@@ -67,6 +67,7 @@ type Transport struct {
 	logins      sync.Map // each next hop's last loginRecord, by directory.NextHopKey
 	loginChecks singleflight.Group
 	tokens      oauth.Cache
+	quirks      quirkTable // TLS and AUTH variants that have failed, by server
 }
 
 // Deliver implements deliver.Transport. It returns one result per recipient, in
