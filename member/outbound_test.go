@@ -18,7 +18,7 @@ func TestNextHopsAndOwnHosts(t *testing.T) {
 	h.propose(command.KindNextHop, command.NextHops{Put: []directory.NextHop{
 		{Address: "smtp://Hop.example", Credential: "isp"}, {Address: "mx:", TLS: directory.TLSRequired}, {Address: "mx:bank.example", TLS: directory.TLSVerified}}})
 	for addr, want := range map[string]directory.TLSPolicy{
-		"smtp://hop.example:25": directory.TLSVerified, "smtp://other.example": directory.TLSMay, "lmtp://10.0.0.1:24": directory.TLSOff,
+		"smtp://hop.example:25": directory.TLSVerified, "smtp://other.example": directory.TLSMay, "lmtp://10.0.0.1:24": directory.TLSMay,
 		"mx:x.example": directory.TLSRequired, "mx:bank.example": directory.TLSVerified,
 	} {
 		if got := m.queue.NextHop(addr).Policy(); got != want {

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"mailraft/internal/directory"
 )
@@ -93,6 +94,19 @@ func TestResultDescribesTLS(t *testing.T) {
 			answers := send(t, transportWith(t, c.hop), newAttempt("smtp://"+f.listen(t), "a@x.test"))
 			if got := answers[0].TLS; !strings.HasPrefix(got, c.want) {
 				t.Errorf("TLS %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+func TestLMTPIsEncryptedBetweenHosts(t *testing.T) {
+	for addr, want := range map[string]bool{"lmtp://mbx.test": true, "lmtp://127.0.0.1": false, "lmtp:///run/lmtp": false} {
+		synctest.Test(t, func(t *testing.T) {
+			tr := pipeTransport(&fakeServer{tls: serverTLS(t), lmtp: true})
+			defer tr.Close()
+			results := send(t, tr, newAttempt(addr, "a@x.test"))
+			if wantResults(t, results, "250"); results[0].Encrypted != want {
+				t.Errorf("%s: got %q", addr, results[0].TLS)
 			}
 		})
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
@@ -186,7 +187,7 @@ func (h NextHop) ImplicitTLS() bool { return h.scheme() == "smtps" || h.scheme()
 // Policy returns the effective TLS policy. If h.TLS is unset, the default is:
 //
 //   - TLSVerified if h has a credential, CA or TLS name, or uses implicit TLS
-//   - TLSOff for other LMTP servers, which are usually on the local network
+//   - TLSOff for other LMTP servers on this host
 //   - TLSMay for everything else
 func (h NextHop) Policy() TLSPolicy {
 	switch {
@@ -194,10 +195,20 @@ func (h NextHop) Policy() TLSPolicy {
 		return h.TLS
 	case h.Credential != "" || h.CA != "" || h.TLSName != "" || h.ImplicitTLS():
 		return TLSVerified
-	case h.scheme() == "lmtp":
+	case h.scheme() == "lmtp" && h.isLocal():
 		return TLSOff
 	}
 	return TLSMay
+}
+
+// isLocal reports whether h is a Unix socket, a loopback address or localhost.
+func (h NextHop) isLocal() bool {
+	u, err := url.Parse(h.Address)
+	if err != nil {
+		return false
+	}
+	ip, _ := netip.ParseAddr(u.Hostname())
+	return u.Host == "" || ip.IsLoopback() || strings.EqualFold(u.Hostname(), "localhost")
 }
 
 // maxCASize is the maximum length of NextHop.CA, in bytes.

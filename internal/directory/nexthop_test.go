@@ -24,7 +24,11 @@ func TestDefaultTLSPolicy(t *testing.T) {
 	}{
 		{NextHop{Address: "smtp://x:25"}, TLSMay},
 		{NextHop{Address: "mx:"}, TLSMay},
-		{NextHop{Address: "lmtp://x:24"}, TLSOff},
+		{NextHop{Address: "lmtp://x:24"}, TLSMay},
+		{NextHop{Address: "lmtp://192.0.2.1"}, TLSMay},
+		{NextHop{Address: "lmtp://127.0.0.2:24"}, TLSOff},
+		{NextHop{Address: "lmtp://[::1]"}, TLSOff},
+		{NextHop{Address: "lmtp://LocalHost"}, TLSOff},
 		{NextHop{Address: "smtps://x"}, TLSVerified},
 		{NextHop{Address: "lmtps://x"}, TLSVerified},
 		{NextHop{Address: "smtp://x:25", Credential: "isp"}, TLSVerified},
