@@ -27,7 +27,7 @@
 //     recipients right away on a new connection.
 //
 // Start with transport.go. The protocol is in session.go (greeting through
-// login) and delivery.go (MAIL through the replies to the final dot).
-// pipeline.go implements command pipelining, reply.go classifies replies, and
-// mx.go falls back between a destination's servers.
+// STARTTLS), auth.go (login) and delivery.go (MAIL through the replies to the
+// final dot). pipeline.go implements command pipelining, reply.go classifies
+// replies, and mx.go falls back between a destination's servers.
 package remote

@@ -31,6 +31,7 @@ type Credential struct {
 	User, Password string       // AUTH is skipped if User is empty
 	IsToken        bool         // Password is an OAuth bearer token
 	OAuth          oauth.Client // if set, it's used to obtain that token
+	Mechanism      string       // the only SASL mechanism to use, in any case; empty to choose automatically
 	Certificate    *tls.Certificate
 }
 
@@ -88,7 +89,10 @@ func (e loginError) Unwrap() error { return e.error }
 
 // rejectionError marks a failed login that's unlikely to succeed if repeated:
 // a 5xx reply to AUTH, or an oauth.RejectionError.
-type rejectionError struct{ error }
+type rejectionError struct {
+	error
+	blamesMethod bool // another authMethod may work
+}
 
 func (e rejectionError) Unwrap() error { return e.error }
 
@@ -140,21 +144,9 @@ func (t *Transport) openWithToken(ctx context.Context, to target, c Credential) 
 func tokenError(to target, err error) error {
 	reply := mail.Replyf(451, "4.7.0", "cannot log in to %s with credential %q: %v", to.addr, to.settings.Credential, err)
 	if errors.As(err, new(oauth.RejectionError)) {
-		return loginError{rejectionError{reply}}
+		return loginError{rejectionError{error: reply}}
 	}
 	return loginError{reply}
-}
-
-func (t *Transport) connectAndLogIn(ctx context.Context, to target, c Credential) (*session, error) {
-	s, err := t.connect(ctx, to, tlsMode{startTLS: true, cert: c.Certificate})
-	if err != nil {
-		return nil, err
-	}
-	if err := s.logIn(ctx, c); err != nil {
-		s.conn.Close()
-		return nil, loginError{err}
-	}
-	return s, nil
 }
 
 // lastLogin returns the last login to addr with its current settings and

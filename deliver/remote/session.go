@@ -3,13 +3,11 @@ package remote
 import (
 	"cmp"
 	"context"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -17,10 +15,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file sets up and tears down sessions: greeting, EHLO, TLS, login and
-// QUIT. If a connection can't meet the security requirements in
-// target.settings, we don't use it. No failure to open a session bounces mail,
-// not even a 5xx greeting: delivery.failUnreachable defers the recipients.
+// This file sets up and tears down sessions: greeting, EHLO, STARTTLS and QUIT.
+// If a connection can't meet the security requirements in target.settings, we
+// don't use it. No failure to open a session bounces mail, not even a 5xx
+// greeting: delivery.failUnreachable defers the recipients.
 
 // session is a connection that's ready for MAIL. It has completed EHLO, along
 // with any TLS and authentication that the target requires.
@@ -151,8 +149,10 @@ func (s *session) hello() error {
 	}
 
 	for _, line := range lines[1:] { // the first line is the server's name
-		if words := strings.Fields(strings.ToUpper(line)); len(words) > 0 {
-			s.extensions[words[0]] = words[1:]
+		// Servers may list mechanisms in the older form AUTH=LOGIN, or in both forms.
+		line = strings.Replace(strings.ToUpper(line), "AUTH=", "AUTH ", 1)
+		if words := strings.Fields(line); len(words) > 0 {
+			s.extensions[words[0]] = append(s.extensions[words[0]], words[1:]...)
 		}
 	}
 	return nil
@@ -197,75 +197,6 @@ func (s *session) requestTLS() error {
 		return errors.New(r.String())
 	}
 	return s.conn.checkUnsolicited()
-}
-
-// logIn authenticates (RFC 4954) using XOAUTH2 for a token, and otherwise PLAIN
-// or, failing that, LOGIN. A credential without a user relies on its client
-// certificate instead. It requires TLS. All errors are temporary, because a
-// problem such as a wrong password is for the administrator to fix and
-// shouldn't bounce mail.
-func (s *session) logIn(ctx context.Context, c Credential) error {
-	if !s.encrypted {
-		return mail.Replyf(451, "4.7.11", "cannot log in to %s: the connection is not encrypted", s.serverName)
-	}
-	if c.User == "" {
-		if !s.sentClientCert {
-			return mail.Replyf(451, "4.7.0", "cannot log in to %s: it did not ask for a client certificate", s.serverName)
-		}
-		s.loginDescription = "presented the client certificate"
-		return nil
-	}
-
-	s.loginDescription = "logged in as " + c.User
-	stop := s.closeOnCancel(ctx)
-	defer stop()
-
-	var lines []string
-	var encoded string // base64 text containing the password
-	encode := base64.StdEncoding.EncodeToString
-	switch {
-	case c.IsToken && !slices.Contains(s.extensions["AUTH"], "XOAUTH2"):
-		return mail.Replyf(451, "4.7.0", "cannot log in to %s with a token: it does not offer AUTH XOAUTH2", s.serverName)
-	case c.IsToken: // on failure, the server sends a 334 and expects an empty line in response
-		encoded = encode([]byte("user=" + c.User + "\x01auth=Bearer " + c.Password + "\x01\x01"))
-		lines = []string{"AUTH XOAUTH2 " + encoded, ""}
-	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // sent as an initial response (RFC 4616 §2)
-		encoded = encode([]byte("\x00" + c.User + "\x00" + c.Password))
-		lines = []string{"AUTH PLAIN " + encoded}
-	case slices.Contains(s.extensions["AUTH"], "LOGIN"): // the prompts vary between servers, but their order doesn't
-		encoded = encode([]byte(c.Password))
-		lines = []string{"AUTH LOGIN", encode([]byte(c.User)), encoded}
-	default:
-		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it offers neither AUTH PLAIN nor AUTH LOGIN", s.serverName)
-	}
-
-	return s.sendLogin(lines, mail.Secrets{encoded, c.Password})
-}
-
-// sendLogin runs the AUTH exchange. It keeps secrets out of any error that it
-// returns, and has them redacted from all later replies.
-func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
-	r, err := s.runDialogue(lines...)
-	if err != nil {
-		if secrets.AppearIn(err.Error()) {
-			return errors.New("log in: invalid reply " + mail.WithheldReply)
-		}
-		return fmt.Errorf("log in: %w", err)
-	}
-
-	if r.Code != 235 {
-		if secrets.AppearIn(r.Text) {
-			r.Text = mail.WithheldReply
-		}
-		err := mail.Replyf(451, "4.7.8", "%s rejected credential %q: %s", s.serverName, s.target.settings.Credential, r.String())
-		if r.Permanent() {
-			return rejectionError{err}
-		}
-		return err
-	}
-
-	s.conn.secrets = secrets
-	return nil
 }
 
 // runDialogue sends lines[0] as a command, and each further line in response to
