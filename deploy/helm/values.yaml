@@ -35,6 +35,7 @@ smarthost:
   ca: "" # PEM certificates to trust instead of the public CAs
   user: ""
   passwordSecret: mailraft-smarthost # key "password", or "client-secret" with oauth; only used if user is set
+  mechanism: "" # plain, login or cram-md5, or with oauth, xoauth2 or oauthbearer; chosen automatically if empty
   # Log in as user with an OAuth token, which the members request from tokenURL.
   oauth:
     tokenURL: ""

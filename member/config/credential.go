@@ -30,6 +30,7 @@ type Credential struct {
 	User         string   `toml:"user"`
 	PasswordFile string   `toml:"password-file"`
 	TokenFile    string   `toml:"token-file"` // alternative to PasswordFile; an OAuth token that another program refreshes
+	Mechanism    string   `toml:"mechanism"`  // SASL mechanism, such as "login"; empty to choose automatically
 
 	// These are another alternative, with which we request the token ourselves.
 	TokenURL         string `toml:"token-url"`
@@ -53,12 +54,21 @@ func (c Credential) validate() error {
 		return errors.New("OAuth requires token-url, client-id and client-secret-file")
 	case !isCertificateOnly && (c.User == "" || len(secretFiles) != 1):
 		return errors.New("requires user and exactly one of password-file, token-file and token-url, or else tls-cert and tls-key")
+	case isCertificateOnly && c.Mechanism != "":
+		return errors.New("mechanism requires user")
+	}
+
+	mechanisms := remote.Credential{IsToken: c.usesToken()}.Mechanisms()
+	if c.Mechanism != "" && !slices.Contains(mechanisms, strings.ToUpper(c.Mechanism)) {
+		return fmt.Errorf("mechanism: must be %s for this credential, got %q", strings.Join(mechanisms, " or "), c.Mechanism)
 	}
 	if err := oauth.CheckURL(c.TokenURL); usesOAuth && err != nil {
 		return fmt.Errorf("token-url: %w", err)
 	}
 	return nil
 }
+
+func (c Credential) usesToken() bool { return c.TokenFile != "" || c.TokenURL != "" }
 
 // check returns an error if c has no hosts, an unreadable file or an expired
 // certificate.
@@ -103,7 +113,7 @@ func (d *Deliver) Login(name, addr string) (remote.Credential, error) {
 // load reads c's files. An expired certificate is an error, because a provider
 // may accept the connection and then permanently reject the mail.
 func (c Credential) load() (login remote.Credential, err error) {
-	login = remote.Credential{User: c.User, IsToken: c.TokenFile != "" || c.TokenURL != ""}
+	login = remote.Credential{User: c.User, IsToken: c.usesToken(), Mechanism: c.Mechanism}
 	if c.TokenURL != "" {
 		login.OAuth = oauth.Client{TokenURL: c.TokenURL, ID: c.ClientID, Scope: c.Scope}
 		login.OAuth.Secret, err = readSecret(c.ClientSecretFile)

@@ -35,6 +35,12 @@ func TestCredentialCombinations(t *testing.T) {
 		user + client:                       "OAuth requires",
 		cert + "scope = 's'":                "OAuth requires",
 
+		user + "password-file = 'p'\nmechanism = 'login'":    "",
+		user + "token-file = 't'\nmechanism = 'OAUTHBEARER'": "",
+		user + "password-file = 'p'\nmechanism = 'ntlm'":     "must be CRAM-MD5 or LOGIN or PLAIN",
+		user + client + url + "mechanism = 'plain'":          "must be OAUTHBEARER or XOAUTH2",
+		cert + "mechanism = 'plain'":                         "mechanism requires user",
+
 		user + client + url + "password-file = 'p'":       "exactly one",
 		user + client + "token-url = 'http://login.test'": "must use https",
 	} {

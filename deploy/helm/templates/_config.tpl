@@ -49,6 +49,9 @@ passwords-dir = "/secrets/users"
 hosts = [{{ (urlParse .address).hostname | toJson }}]
 {{- if .user }}
 user = {{ toJson .user }}
+{{- with .mechanism }}
+mechanism = {{ toJson . }}
+{{- end }}
 {{- end }}
 {{- if .oauth.tokenURL }}
 token-url = {{ toJson .oauth.tokenURL }}
