@@ -7,20 +7,13 @@ package oauth
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
-	"fmt"
-	"net"
-	"net/http"
 	"net/netip"
 	"net/url"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/oauth2"
-	"golang.org/x/oauth2/clientcredentials"
 )
 
 const (
@@ -64,6 +57,7 @@ type entry struct {
 	err         error
 	received    time.Time
 	isDiscarded bool
+	style       oauth2.AuthStyle // how the server accepted the secret; zero until it has
 }
 
 // lock returns the client's entry and a function that unlocks it.
@@ -113,7 +107,7 @@ func (e *entry) refresh(ctx context.Context, client Client) error {
 		return e.err
 	}
 
-	token, err := client.request(ctx)
+	token, err := e.request(ctx, client)
 	if ctx.Err() != nil {
 		return ctx.Err() // not the server's fault, so don't pass it on to other callers
 	}
@@ -135,61 +129,4 @@ func (c *Cache) Discard(ctx context.Context, client Client, token string) {
 	if e.token != nil && e.token.AccessToken == token {
 		e.isDiscarded = true
 	}
-}
-
-// httpClient doesn't follow redirects, which could send the secret to another
-// server or over plain HTTP.
-var httpClient = &http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-
-func (c Client) request(ctx context.Context) (*oauth2.Token, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	config := clientcredentials.Config{TokenURL: c.TokenURL, ClientID: c.ID, ClientSecret: c.Secret, Scopes: strings.Fields(c.Scope)}
-	token, err := config.Token(context.WithValue(ctx, oauth2.HTTPClient, httpClient))
-	if err == nil {
-		if token.Expiry.IsZero() { // expires_in is optional (RFC 6749 §5.1)
-			token.Expiry = time.Now().Add(time.Hour)
-		}
-		return token, nil
-	}
-
-	failure := fmt.Errorf("cannot get a token from token-url: %s", describeFailure(err))
-	if r, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
-		if status := r.Response.StatusCode; status == http.StatusBadRequest || status == http.StatusUnauthorized {
-			return nil, RejectionError{failure}
-		}
-	}
-	return nil, failure
-}
-
-// RejectionError means that the authorization server refused the request
-// (RFC 6749 §5.2), as opposed to being unavailable.
-type RejectionError struct{ error }
-
-// errorCodes lists the codes that we repeat: those of RFC 6749 §5.2 and
-// §4.1.2.1, and Microsoft's code for an unknown scope.
-var errorCodes = []string{
-	"invalid_request", "invalid_client", "invalid_grant", "unauthorized_client", "unsupported_grant_type", "invalid_scope",
-	"access_denied", "server_error", "temporarily_unavailable", "invalid_resource",
-}
-
-// describeFailure explains err without any text from the response, which could
-// echo the secret or contain a token. Even net/http's errors can quote it.
-func describeFailure(err error) string {
-	if rejection, ok := errors.AsType[*oauth2.RetrieveError](err); ok {
-		if slices.Contains(errorCodes, rejection.ErrorCode) {
-			return fmt.Sprintf("%s (HTTP status %d)", rejection.ErrorCode, rejection.Response.StatusCode)
-		}
-		return fmt.Sprintf("HTTP status %d", rejection.Response.StatusCode)
-	}
-	if networkErr, ok := errors.AsType[*net.OpError](err); ok {
-		return networkErr.Error()
-	}
-	if certErr, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return certErr.Error()
-	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		return "timed out"
-	}
-	return "the response is not a valid OAuth token response"
 }

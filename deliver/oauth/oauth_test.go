@@ -7,6 +7,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,9 +21,14 @@ const secret = "the_client_secret"
 
 // serve replaces the network with handler, so that a test can use virtual time.
 func serve(t *testing.T, handler http.HandlerFunc) Client {
-	httpClient.Transport = handlerTransport{handler}
-	t.Cleanup(func() { httpClient.Transport = nil })
+	useTransport(t, handlerTransport{handler})
 	return Client{TokenURL: "https://login.test/token", ID: "app", Secret: secret, Scope: "a b"}
+}
+
+func useTransport(t *testing.T, transport http.RoundTripper) {
+	original := httpClient.Transport
+	httpClient.Transport = transport
+	t.Cleanup(func() { httpClient.Transport = original })
 }
 
 type handlerTransport struct{ http.Handler }
@@ -138,6 +145,7 @@ func TestErrorsDoNotQuoteTheResponse(t *testing.T) {
 		"HTTP/1.0 401 SECRET" + json + `{"error": "invalid_client", "error_description": "SECRET"}`: "invalid_client (HTTP status 401)",
 
 		"HTTP/1.0 400 x" + json + `{"error": "SECRET"}`:         "HTTP status 400",
+		"HTTP/1.0 400 x" + json + `{"error_codes": ["SECRET"]}`: "HTTP status 400",
 		"HTTP/1.0 500 x\r\n\r\nSECRET":                          "HTTP status 500",
 		"HTTP/1.0 307 x\r\nLocation: " + thief.URL + "\r\n\r\n": "HTTP status 307",
 		"HTTP/1.0 200 x" + json + `{"expires_in": "SECRET"}`:    "not a valid",
@@ -157,6 +165,79 @@ func TestErrorsDoNotQuoteTheResponse(t *testing.T) {
 	}
 	if redirected.Load() {
 		t.Error("a redirect was followed")
+	}
+}
+
+func TestErrorsNameTheCause(t *testing.T) {
+	const (
+		wrongSecret = `401 {"error": "invalid_client"}`
+		wrongPlace  = `400 {"error": "invalid_request"}`
+		wrongScope  = `400 {"error": "invalid_scope"}`
+		expired     = `401 {"error": "invalid_client", "error_codes": [7000222]}`
+		outage      = `503 {"error": "invalid_client"}`
+	)
+	for _, c := range []struct {
+		inHeader, inBody string // the response, depending on where the secret is
+		want             string
+		isRejection      bool
+	}{
+		{expired, expired, "the client secret has expired", true},
+		{expired, wrongSecret, "AADSTS7000222", true},
+		{`400 {"error_codes": [90002]}`, wrongSecret, "AADSTS90002", true},
+		{outage, wrongSecret, "unavailable (HTTP status 503)", false},
+		{wrongSecret, outage, "unavailable (HTTP status 503)", false},
+		{"429 ", wrongSecret, "unavailable (HTTP status 429)", false},
+		{wrongScope, wrongSecret, "invalid_scope", true},
+		{wrongSecret, wrongScope, "invalid_scope", true},
+		{wrongSecret, wrongPlace, "invalid_client", true},
+		{wrongPlace, wrongSecret, "invalid_client", true},
+	} {
+		client := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			response := c.inBody
+			if _, _, ok := r.BasicAuth(); ok {
+				response = c.inHeader
+			}
+			status, _ := strconv.Atoi(response[:3])
+			w.WriteHeader(status)
+			fmt.Fprint(w, response[4:])
+		})
+		_, _, err := new(Cache).Token(t.Context(), client)
+		if err == nil || !strings.Contains(err.Error(), c.want) || errors.As(err, new(RejectionError)) != c.isRejection {
+			t.Errorf("%s, then %s: got %#v, want %q", c.inHeader, c.inBody, err, c.want)
+		}
+	}
+}
+
+func TestPlaceOfSecretIsRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		refused := 0
+		client := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.FormValue("client_secret") != secret {
+				refused++
+				w.WriteHeader(http.StatusUnauthorized)
+			}
+			fmt.Fprint(w, `{"access_token": "t"}`)
+		})
+		var cache Cache
+		for range 3 {
+			if err := cache.Refresh(t.Context(), client); err != nil || refused != 1 {
+				t.Errorf("got %v after %d refused requests, want 1", err, refused)
+			}
+			time.Sleep(minRequestInterval)
+		}
+	})
+}
+
+func TestProxyRefusal(t *testing.T) {
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, secret, http.StatusForbidden) }))
+	defer proxy.Close()
+	transport := httpClient.Transport.(*http.Transport).Clone()
+	transport.Proxy = func(*http.Request) (*url.URL, error) { return url.Parse(proxy.URL) }
+	useTransport(t, transport)
+
+	_, _, err := new(Cache).Token(t.Context(), Client{TokenURL: "https://login.test/token", ID: "app", Secret: secret})
+	if err == nil || !strings.Contains(err.Error(), "proxy refused the connection (HTTP status 403)") || errors.As(err, new(RejectionError)) {
+		t.Errorf("got %#v, want the proxy to be blamed", err)
 	}
 }
 
