@@ -15,7 +15,7 @@ import (
 const maxFieldLength = 998
 
 // editableFields lists the fields that a headerEdit may remove, in lowercase.
-var editableFields = [...]string{"date", "message-id", "from", "reply-to", "sender"}
+var editableFields = [...]string{"date", "message-id", "from", "reply-to", "sender", "dkim-signature"}
 
 // headerParser parses a message's header as it streams in. The server never
 // holds a whole message in memory, so the parser only buffers one field at a
@@ -100,6 +100,12 @@ func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 	h.text = append(h.text, part[:min(len(part), maxFieldLength-len(h.text))]...)
 }
 
+// fieldSize returns the total size of the fields with the given name, which must
+// be in editableFields.
+func (h *headerParser) fieldSize(name string) int64 {
+	return h.fieldBytes[slices.Index(editableFields[:], strings.ToLower(name))]
+}
+
 // overlay returns the header changes to apply whenever the stored message is
 // read, or nil if none are needed. The overlay removes the fields in scan.Omit,
 // and makes the changes in edit.
@@ -111,7 +117,7 @@ func (h *headerParser) overlay(edit headerEdit) *mail.Overlay {
 	o := mail.Overlay{Omit: slices.Clip(h.scan.Omit), Added: strings.Join(edit.added, "")}
 	removedBytes := h.omittedBytes
 	for _, name := range edit.removed {
-		if size := h.fieldBytes[slices.Index(editableFields[:], strings.ToLower(name))]; size > 0 {
+		if size := h.fieldSize(name); size > 0 {
 			o.Omit = append(o.Omit, name)
 			removedBytes += size
 		}

@@ -6,6 +6,7 @@ import (
 	"mime"
 	netmail "net/mail"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -23,10 +24,18 @@ type headerEdit struct {
 	added   []string // CRLF-terminated fields to prepend
 }
 
+// maxEncodedLine is the length limit for a line with an encoded word (RFC 2047 §2).
+const maxEncodedLine = 76
+
 // set replaces all fields with the given name.
 func (e *headerEdit) set(name, value string) {
+	field := name + ": " + value
+	if strings.HasPrefix(value, "=?") && len(field) > maxEncodedLine {
+		// An encoded word can fill a line, leaving no room even for the field's name.
+		field = name + ":\r\n " + strings.ReplaceAll(value, "?= ", "?=\r\n ")
+	}
 	e.removed = append(e.removed, name)
-	e.added = append(e.added, name+": "+value+"\r\n")
+	e.added = append(e.added, field+"\r\n")
 }
 
 // rewriteEnvelopeSender applies Listener.RewriteSender to a new transaction. The
@@ -67,8 +76,14 @@ func (s *session) editHeader(h *headerParser) (e headerEdit) {
 		}
 		e.set("From", author.String())
 	}
-	if shared != "" { // providers check this address too
+	if shared != "" && h.fieldSize("Sender") > 0 { // providers check this address too
 		e.removed = append(e.removed, "Sender")
+	}
+
+	// A signature always covers From (RFC 6376 §5.4), and normally Sender. An
+	// invalid one would also stop long lines from being folded for a smart host.
+	if slices.Contains(e.removed, "From") || slices.Contains(e.removed, "Sender") {
+		e.removed = append(e.removed, "DKIM-Signature")
 	}
 	return e
 }
@@ -93,7 +108,7 @@ var addressParser = netmail.AddressParser{WordDecoder: &mime.WordDecoder{
 type mailbox struct{ name, address string }
 
 // maxDisplayName is how many bytes of a display name we keep, so that it fits on
-// one line even when encoded.
+// one line even when quoted.
 const maxDisplayName = 160
 
 // String formats m as a header field's value. m.address must be valid.

@@ -13,6 +13,7 @@ func TestSubmittedHeader(t *testing.T) {
 	const (
 		shared = "relay@example.net"
 		app    = "app@host.example"
+		signed = "DKIM-Signature: v=1;\n b=x\n"
 		rest   = "Date: today\nMessage-ID: <1@a>\n"
 	)
 	for _, c := range []struct{ rewrite, sender, header, want string }{
@@ -42,6 +43,13 @@ func TestSubmittedHeader(t *testing.T) {
 			"From: =?utf-8?b?RHIuINCY0LLQsNC9?= <relay@example.net>\nReply-To: c@d.example\n" + rest},
 		{shared, app, "From: J\xfcrgen <a@b.example>\nReply-To: c@d.example\n" + rest,
 			"From: =?utf-8?q?J=C3=BCrgen?= <relay@example.net>\nReply-To: c@d.example\n" + rest},
+		{shared, "", signed + signed + "From: relay@example.net, a@b.example\n" + rest, "From: <relay@example.net>\n" + rest},
+		{shared, app, signed + "From: relay@example.net\nSender: c@d.example\n" + rest, "From: relay@example.net\n" + rest},
+		{shared, app, signed + "From: relay@example.net\n" + rest, signed + "From: relay@example.net\n" + rest},
+		{"", app, signed + "From: root\n" + rest, "From: <root@example.org>\n" + rest},
+		{shared, app, "From: " + strings.Repeat("\xfc", 12) + " <a@b.example>\nReply-To: c@d.example\n" + rest,
+			"From:\n =?utf-8?q?" + strings.Repeat("=C3=BC", 10) + "?=\n =?utf-8?q?=C3=BC=C3=BC?=\n <relay@example.net>\n" +
+				"Reply-To: c@d.example\n" + rest},
 		{shared, "", rest, "From: <relay@example.net>\n" + rest},
 		{shared, "", "From: Shop [test] <a@b.example>\n" + rest,
 			"From: \"Shop [test]\" <relay@example.net>\nReply-To: \"Shop [test]\" <a@b.example>\n" + rest},
