@@ -107,7 +107,8 @@ func (s *session) logIn(ctx context.Context, c Credential, methods []authMethod)
 		return nil
 	}
 	if len(methods) == 0 {
-		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it does not offer AUTH %s", s.serverName, strings.Join(c.Mechanisms(), " or "))
+		wanted := strings.Join(c.Mechanisms(), " or ")
+		return mail.Replyf(451, "4.7.0", "cannot log in to %s: it does not offer AUTH %s", s.serverName, wanted)
 	}
 
 	s.loginDescription = "logged in as " + c.User

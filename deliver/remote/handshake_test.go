@@ -42,7 +42,7 @@ func (w *firewall) transport(t *testing.T, f *fakeServer, h directory.NextHop) *
 	tr.Credential = func(string, string) (Credential, error) { return Credential{User: "ann", Password: "s3cret"}, nil }
 	tr.Dial = func(_ context.Context, _, addr string) (net.Conn, error) {
 		client, server := net.Pipe()
-		if strings.HasSuffix(addr, ":465") {
+		if _, port, _ := net.SplitHostPort(addr); port == defaultPorts["smtps"] {
 			server = tls.Server(server, f.tls)
 		}
 		go f.serveConnection(server)
