@@ -73,6 +73,8 @@ type Response struct {
 	// IsUnanimous is set if Error follows from the up-to-date replicated state, so
 	// that any other member would give the same answer for now.
 	IsUnanimous bool `cbor:"14,keyasint,omitempty"`
+	// Format is the cluster's log entry format. Zero means 1.
+	Format uint64 `cbor:"15,keyasint,omitempty"`
 }
 
 // A TemporaryError means that the member couldn't be reached or couldn't decide

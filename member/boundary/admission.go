@@ -214,7 +214,7 @@ func (auth *Authority) shareNewSecret(b *tables.Boundary, publicKey string) ([]b
 // is the cluster-wide state as of the given log index. During a CA rotation,
 // the response includes both the old and new CAs.
 func newJoinResponse(b *tables.Boundary, index uint64, cert []byte) enroll.Response {
-	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: index}
+	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: index, Format: b.Format}
 	if b.Rotation != nil {
 		r.OtherCA = b.Rotation.CA
 	}

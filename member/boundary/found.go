@@ -55,6 +55,7 @@ func Init(c config.Config, boundaryName string, overrides map[string]string) (*d
 	if err != nil {
 		return nil, err
 	}
+	f.Identity.Layout = datadir.LayoutFor(fsm.Format)
 	f.Files[datadir.FileFound], err = command.Encode(command.KindCreate, command.Found{
 		Boundary: f.Identity.Boundary,
 		Name:     boundaryName,

@@ -60,6 +60,7 @@ func JoinWith(c config.Config, exchange enroll.ExchangeFunc) (*datadir.Identity,
 	id.Boundary = resp.Boundary
 	id.CAIndex = resp.Index
 	id.Witness = resp.Witness
+	id.Layout = datadir.LayoutFor(resp.Format)
 	// The secret decrypts the CA key in the replicated state.
 	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: resp.Secret}); err != nil {
 		return nil, err

@@ -361,7 +361,7 @@ func CheckUnused(dir string) error {
 // that.
 func (id *Identity) Create(dir string, contents map[string][]byte) error {
 	id.dir = IdentityDir(dir)
-	id.Layout = currentLayout
+	id.Layout = max(id.Layout, firstLayout)
 	if err := CheckNoIdentity(dir); err != nil {
 		return err
 	}

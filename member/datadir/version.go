@@ -14,11 +14,24 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// currentLayout is the version of the data directory's on-disk format, which is
+// The layout is the version of the data directory's on-disk format, which is
 // saved in Identity.Layout. A release must save a higher number before writing
 // any files that its predecessor can't read, and may only do so once the
 // cluster's upgrade is finished.
-const currentLayout = 1
+const (
+	firstLayout   = 1
+	currentLayout = 2 // the same files, but the log may start in format 2
+)
+
+// LayoutFor returns the layout for a new member of a cluster that uses the given
+// log entry format. Such a member has no state for checkFormat to reject yet,
+// and release 0.9.0 would ignore the format in the log's Found command.
+func LayoutFor(format uint64) int {
+	if format > 1 {
+		return currentLayout
+	}
+	return firstLayout
+}
 
 // ErrTooOld means that the log entry format or data directory layout is newer
 // than this binary supports.
@@ -37,7 +50,7 @@ func checkLayout(dir string) error {
 	switch {
 	case err != nil || unmarshalChecked(text, &id) != nil || id.ID == 0:
 		return nil
-	case id.Layout < currentLayout:
+	case id.Layout < firstLayout:
 		return fmt.Errorf("%s: %w", dir, errOldDirectory)
 	case id.Layout > currentLayout:
 		return fmt.Errorf("%s was written by a newer version: %w", dir, ErrTooOld)
