@@ -108,6 +108,9 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 	if err := p.checkUnreplicated(old, put, req.Confirm); err != nil {
 		return err
 	}
+	if err := d.checkRoutes(api.Document{}); err != nil {
+		return err
+	}
 	return d.finishPlan()
 }
 

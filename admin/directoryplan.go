@@ -38,6 +38,7 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	d.addNextHops(req.NextHops)
 	d.addDomains(req.Domains, req.Remove)
 	d.removeNextHops(api.Document{NextHops: req.NextHops}, surplus{objects: req.Remove})
+	d.guardRoutes(api.Document{NextHops: req.NextHops}, surplus{})
 	for _, m := range req.Mailboxes {
 		if m, ok := d.completeMailbox(m); ok {
 			d.putMailbox(m)

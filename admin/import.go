@@ -131,6 +131,7 @@ func (d *directoryPlan) importDocument(req api.ImportRequest, surplus surplus) e
 	d.addNextHops(doc.NextHops)
 	d.addDomains(doc.Domains, surplus.objects)
 	d.removeNextHops(doc, surplus)
+	d.guardRoutes(doc, surplus)
 	if req.Source == "" {
 		for _, m := range d.mailboxesWithAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {

@@ -24,8 +24,8 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 	if len(removals) == 0 {
 		return
 	}
-	routes := d.plannedRoutes(doc, gone)
-	hops := indexBy(append(slices.Collect(d.view.NextHops()), doc.NextHops...), api.NextHop.Key)
+	routes := slices.Collect(maps.Values(d.plannedRoutes(doc, gone)))
+	hops := d.plannedHops(doc)
 	if !d.isDeclared { // otherwise a next hop may be kept, and then still needs its fallback
 		for _, n := range removals {
 			delete(hops, directory.NextHopKey(n.Name))
@@ -61,20 +61,34 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 	}
 }
 
+// plannedHops returns the next hops by key, as they'll be once doc is written.
+// It omits those that are already planned to be removed.
+func (d *directoryPlan) plannedHops(doc api.Document) map[string]api.NextHop {
+	hops := indexBy(append(slices.Collect(d.view.NextHops()), doc.NextHops...), api.NextHop.Key)
+	for _, address := range d.removedHops {
+		delete(hops, directory.NextHopKey(address))
+	}
+	return hops
+}
+
 // plannedRoutes returns the addresses that new mail can be routed to after the
-// change, not counting fallbacks.
-func (d *directoryPlan) plannedRoutes(doc api.Document, gone surplus) (routes []string) {
+// change, not counting fallbacks. Each key names the setting with that address.
+func (d *directoryPlan) plannedRoutes(doc api.Document, gone surplus) map[string]string {
 	const parameter = "notification-next-hop"
+	routes := map[string]string{parameter: d.view.Params().NotificationNextHop}
 	if hop, isSet := doc.Parameters[parameter]; isSet || slices.Contains(gone.parameters, parameter) {
-		routes = append(routes, hop)
-	} else {
-		routes = append(routes, d.view.Params().NotificationNextHop)
+		routes[parameter] = hop
 	}
 
 	domainAfter := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 	for _, x := range append(slices.Collect(d.view.Domains()), d.domainChanges.Domains...) {
 		planned, _ := domainAfter(x.Key())
-		routes = append(routes, planned.NextHops()...)
+		if planned.Kind == directory.Relay {
+			routes["domain "+x.Key()] = planned.NextHop
+		}
+		for _, r := range planned.SenderRoutes {
+			routes["the sender route for "+r.Sender] = r.NextHop
+		}
 	}
 
 	databases := maps.Clone(d.verifyCheck.databases)
@@ -86,7 +100,7 @@ func (d *directoryPlan) plannedRoutes(doc api.Document, gone surplus) (routes []
 	}
 	for _, x := range databases {
 		for _, c := range x.Copies {
-			routes = append(routes, c.Addr)
+			routes["copy "+c.Name+" of "+x.Name] = c.Addr
 		}
 	}
 	return routes

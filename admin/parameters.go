@@ -76,6 +76,12 @@ func planParameters(p *plan, req api.ParameterRequest) error {
 	if len(set) == 0 {
 		return api.BadRequestf("no parameter given; want NAME=VALUE")
 	}
+
+	d := &directoryPlan{plan: p, verifyCheck: newVerifyCheck(p.call)}
+	if err := d.checkRoutes(api.Document{Parameters: set}); err != nil {
+		return err
+	}
+
 	_, err = planValues(p, set, req.Confirm)
 	return err
 }

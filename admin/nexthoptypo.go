@@ -1,0 +1,100 @@
+package admin
+
+import (
+	"maps"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+
+	"mailraft/admin/api"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail/ops"
+	"mailraft/internal/phrase"
+)
+
+// A next hop's settings only apply to its exact address. A route with the wrong
+// scheme, port or label still reaches the provider, but without the login and
+// TLS policy, and the provider may then reject all of its mail for good. This
+// file guards against that, as nexthopremoval.go does for removals.
+
+// guardRoutes requires "force" to point a route or fallback at an address that
+// has no next hop entry, if a similar address has settings that it would lose.
+// It must be called after removeNextHops, with the same document.
+func (d *directoryPlan) guardRoutes(doc api.Document, gone surplus) {
+	stored := &directoryPlan{plan: d.plan, verifyCheck: newVerifyCheck(d.call)}
+	oldHops, hops := stored.plannedHops(api.Document{}), d.plannedHops(doc)
+	oldRoutes := withFallbacks(stored.plannedRoutes(api.Document{}, surplus{}), oldHops)
+	routes := withFallbacks(d.plannedRoutes(doc, gone), hops)
+	inUse := indexBy(slices.Collect(maps.Values(oldRoutes)), directory.NextHopKey)
+
+	for _, name := range slices.Sorted(maps.Keys(routes)) {
+		key, oldKey := directory.NextHopKey(routes[name]), directory.NextHopKey(oldRoutes[name])
+		if _, hasEntry := hops[key]; hasEntry || key == oldKey {
+			continue
+		}
+
+		similar := oldHops[oldKey]
+		similar.Address = oldKey // smtps:// has a TLS policy even without an entry
+		isTypo := losesSettings(key, similar, true /* isReplacing */)
+		if _, isUsed := inUse[key]; !isTypo && !isUsed {
+			similar, isTypo = findSimilarHop(key, hops)
+		}
+		if isTypo {
+			addEntry := phrase.ShellCommand("mailraft directory next-hop add", routes[name])
+			d.requireForce(ops.NextHop, "" /* name */, "%s would use %s, which has no next hop entry, without the settings of %s (%s); "+
+				"correct the address or, if it's another service, add the address to next_hops or run: %s",
+				name, routes[name], similar.Address, similar.Settings(), addEntry)
+		}
+	}
+}
+
+// checkRoutes is guardRoutes for commands without --force. It must precede the
+// plan's other guards.
+func (d *directoryPlan) checkRoutes(doc api.Document) error {
+	d.guardRoutes(doc, surplus{})
+	if len(d.needsForce) > 0 {
+		return api.Conflictf("%s", d.needsForce[0].Text)
+	}
+	return nil
+}
+
+// withFallbacks adds the fallbacks of hops to routes, and returns routes.
+func withFallbacks(routes map[string]string, hops map[string]api.NextHop) map[string]string {
+	for key, h := range hops {
+		routes["the fallback of "+key] = h.Fallback
+	}
+	return routes
+}
+
+// findSimilarHop returns a next hop whose settings were probably meant for key.
+func findSimilarHop(key string, hops map[string]api.NextHop) (api.NextHop, bool) {
+	for _, other := range slices.Sorted(maps.Keys(hops)) {
+		if losesSettings(key, hops[other], false /* isReplacing */) {
+			return hops[other], true
+		}
+	}
+	return api.NextHop{}, false
+}
+
+// losesSettings reports whether key, an address without an entry, looks like
+// h's server but lacks its login or TLS settings. isReplacing means that the
+// route used h until now. Otherwise, loopback ports count as separate servers,
+// since unrelated filters and tunnels often listen there.
+func losesSettings(key string, h api.NextHop, isReplacing bool) bool {
+	a, errA := url.Parse(key)
+	b, errB := url.Parse(h.Key())
+	if errA != nil || errB != nil || a.Host == "" || serverOf(a) != serverOf(b) {
+		return false
+	}
+	isLoopback := a.Hostname() == "localhost" || net.ParseIP(a.Hostname()).IsLoopback()
+	if isLoopback && a.Port() != b.Port() && !isReplacing {
+		return false
+	}
+	return h.Credential != "" || h.CA != "" || h.TLSName != "" || h.Policy() > api.NextHop{Address: key}.Policy()
+}
+
+// serverOf returns u's protocol and host, ignoring implicit TLS and a final dot.
+func serverOf(u *url.URL) string {
+	return strings.TrimSuffix(u.Scheme, "s") + "://" + strings.TrimSuffix(u.Hostname(), ".")
+}

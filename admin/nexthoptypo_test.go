@@ -1,0 +1,138 @@
+package admin
+
+import (
+	"strings"
+	"testing"
+
+	"mailraft/admin/admintest"
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/internal/directory"
+)
+
+func TestLosesSettings(t *testing.T) {
+	login := func(address string) api.NextHop { return api.NextHop{Address: address, Credential: "out"} }
+	verified := api.NextHop{Address: "smtp://out:587", TLS: directory.TLSVerified}
+	for _, c := range []struct {
+		key               string
+		hop               api.NextHop
+		isReplacing, want bool
+	}{
+		{key: "smtp://out:25", hop: login("smtp://OUT:587"), want: true},
+		{key: "smtp://out.:587", hop: login("smtp://out:587"), want: true},
+		{key: "smtp://out:465", hop: login("smtps://out"), want: true},
+		{key: "smtps://out:465", hop: login("smtp://out:587"), want: true},
+		{key: "smtp://out:25#News", hop: login("smtp://out#news"), want: true},
+		{key: "smtp://out:25", hop: verified, want: true},
+		{key: "smtps://out:465", hop: verified}, // verifies the certificate too
+		{key: "smtp://out:25", hop: api.NextHop{Address: "smtp://out:587", Rate: "1/1s"}},
+		{key: "smtp://other:587", hop: login("smtp://out:587"), isReplacing: true},
+		{key: "smtp://out:25", hop: login("lmtps://out:24")},
+		{key: "smtp://127.0.0.1:925", hop: login("smtp://127.0.0.1:587")},
+		{key: "smtp://[::1]:925", hop: login("smtp://[::1]:587")},
+		{key: "smtp://localhost:925", hop: login("smtp://localhost:587"), isReplacing: true, want: true},
+		{key: "smtp://127.0.0.1:587#a", hop: login("smtp://127.0.0.1:587"), want: true},
+		{key: "mx:a.test", hop: api.NextHop{Address: "mx:", TLS: directory.TLSVerified}},
+		{key: "", hop: login("smtp://out:587"), isReplacing: true},
+	} {
+		if got := losesSettings(c.key, c.hop, c.isReplacing); got != c.want {
+			t.Errorf("%q compared with %+v: got %t, want %t", c.key, c.hop, got, c.want)
+		}
+	}
+}
+
+// mistypedRoute lacks the login of the next hop in newDeclaredSettings.
+const mistypedRoute = "smtp://out:587"
+
+func checkTypoIsReported(t *testing.T, err error) {
+	t.Helper()
+	for _, want := range []string{"smtp://out:25 (", "credential=out", "mailraft directory next-hop add " + mistypedRoute} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error that contains %q", err, want)
+		}
+	}
+}
+
+func TestMistypedRouteNeedsItsOwnEntry(t *testing.T) {
+	for name, edit := range map[string]func(*api.Document){
+		"default route": func(d *api.Document) { d.Domains[3].NextHop = mistypedRoute },
+		"default route whose entry is deleted": func(d *api.Document) {
+			d.Domains[3].NextHop, d.NextHops = mistypedRoute, nil
+		},
+		"new domain": func(d *api.Document) {
+			d.Domains = append(d.Domains, api.Domain{Name: "far.test", Kind: directory.Relay, NextHop: mistypedRoute})
+		},
+		"sender route": func(d *api.Document) {
+			d.Domains[3].SenderRoutes = []directory.SenderRoute{{Sender: "news@site.test", NextHop: mistypedRoute}}
+		},
+		"fallback":  func(d *api.Document) { d.NextHops[0].Fallback = mistypedRoute },
+		"parameter": func(d *api.Document) { d.Parameters["notification-next-hop"] = mistypedRoute },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newDeclaredSite(t)
+			doc := newDeclaredSettings()
+			edit(&doc)
+			checkTypoIsReported(t, planImport(s.newPlan(), api.ImportRequest{Document: doc}))
+			if err := planImport(s.newPlan(), api.ImportRequest{Document: doc, Force: true}); err != nil {
+				t.Errorf("import with force: %v", err)
+			}
+
+			checkTypoIsReported(t, s.apply(edit))
+			s.mustApply(func(d *api.Document) {
+				edit(d)
+				d.NextHops = append(d.NextHops, api.NextHop{Address: mistypedRoute})
+			})
+		})
+	}
+}
+
+func TestCommandsRefuseAMistypedRoute(t *testing.T) {
+	for path, req := range map[string]any{
+		"/v1/directory":  api.DirectoryRequest{Domains: []api.Domain{{Name: "*", Kind: directory.Relay, NextHop: mistypedRoute}}},
+		"/v1/parameters": api.ParameterRequest{Set: map[string]string{"notification-next-hop": mistypedRoute}},
+		"/v1/databases":  api.DatabaseRequest{Op: "add", Name: "Far", Copies: []api.Copy{{Name: "a", Addr: mistypedRoute}}},
+	} {
+		t.Run(path, func(t *testing.T) {
+			s := newDeclaredSite(t)
+			checkTypoIsReported(t, s.client.Post(t.Context(), path, nil, req, new(api.Change)))
+
+			s.Must(command.KindNextHop, command.NextHops{Put: []api.NextHop{{Address: mistypedRoute}}})
+			if err := s.client.Post(t.Context(), path, nil, req, new(api.Change)); err != nil {
+				t.Errorf("with an entry: %v", err)
+			}
+		})
+	}
+}
+
+func TestRouteMaySpellItsNextHopDifferently(t *testing.T) {
+	newDeclaredSite(t).mustApply(func(d *api.Document) { d.Domains[3].NextHop = "smtp://OUT" })
+}
+
+func TestExistingRouteWithoutAnEntryBlocksNothing(t *testing.T) {
+	s := newDeclaredSite(t)
+	far := api.Domain{Name: "far.test", Kind: directory.Relay, NextHop: mistypedRoute}
+	s.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{far}})
+
+	s.mustApply(func(d *api.Document) {
+		d.NextHops[0].Rate = "30/1m"
+		d.Domains = append(d.Domains, far, api.Domain{Name: "farther.test", Kind: directory.Relay, NextHop: mistypedRoute})
+	})
+
+	// It's no reason to let another route lose its login, though.
+	checkTypoIsReported(t, s.apply(func(d *api.Document) { d.Domains[3].NextHop = mistypedRoute }))
+}
+
+func TestRouteKeepsImplicitTLSWithoutAnEntry(t *testing.T) {
+	c := newClient(t, admintest.New(t))
+	route := func(address string) error {
+		req := api.DirectoryRequest{Domains: []api.Domain{{Name: "*", Kind: directory.Relay, NextHop: address}}}
+		return c.Post(t.Context(), "/v1/directory", nil, req, new(api.Change))
+	}
+
+	if err := route("smtps://out"); err != nil {
+		t.Fatal(err)
+	}
+	if err := route("smtp://out"); err == nil || !strings.Contains(err.Error(), "smtps://out:465 (tls=verified") {
+		t.Errorf("got %v, want an error that names the TLS policy", err)
+	}
+}
