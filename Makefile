@@ -147,7 +147,7 @@ e2e:
 
 # The key scenarios for mail safety: member crashes, disk loss, and mailbox server failover or corruption.
 GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack|TestReadmeWalkthrough
-GUARDS := $(GUARDS)|TestShadowRequestWalkthrough|TestRelayOnALaptop
+GUARDS := $(GUARDS)|TestShadowRequestWalkthrough|TestRelayOnALaptop|TestLastRelease
 GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
 GUARDS := $(GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator|TestUsersGetTheSameAsFromPostfixAlone
 # Scenarios that use real-world configurations, which differ between Dovecot versions.

@@ -19,6 +19,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -239,12 +240,14 @@ func checkNoSecrets(t *testing.T, dir string, secrets ...string) {
 	}
 }
 
-// sink is an SMTP server that accepts all mail.
+// sink is an SMTP server that accepts all mail, unless it's given a rejection.
 type sink struct {
 	addr string
 	mu   sync.Mutex
 	to   []string
 	text []string
+
+	rejection atomic.Pointer[string] // if set, the reply to MAIL
 }
 
 func startSink(t *testing.T) *sink { return startSinkAt(t, "127.0.0.1:0") }
@@ -277,6 +280,7 @@ func (s *sink) serve(c net.Conn) {
 	for in := bufio.NewScanner(c); in.Scan(); {
 		line := in.Text()
 		verb, _, _ := strings.Cut(strings.ToUpper(line), " ")
+		rejection := s.rejection.Load()
 		switch {
 		case data && line == ".":
 			data = false
@@ -287,6 +291,8 @@ func (s *sink) serve(c net.Conn) {
 			fmt.Fprint(c, "250 2.0.0 ok\r\n")
 		case data:
 			body.WriteString(line + "\n")
+		case verb == "MAIL" && rejection != nil:
+			fmt.Fprint(c, *rejection+"\r\n")
 		case verb == "DATA":
 			data = true
 			fmt.Fprint(c, "354 go ahead\r\n")

@@ -71,10 +71,7 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Errorf("the upgrade finished while a member was down: %s", out)
 	}
 	b.restartWith(b.Members[2], next)
-	b.eventually("the upgrade is finished when all members answer", func() error {
-		_, err := b.CLI(t.Context(), "boundary", "finish-upgrade")
-		return err
-	})
+	b.finishUpgrade()
 	b.eventually("entries of the new version are accepted", func() error {
 		if !b.hasNextEntry("m1") || !b.hasNextEntry("m3") {
 			return errors.New("not yet")
@@ -86,24 +83,7 @@ func TestRollingUpgrade(t *testing.T) {
 	b.audit(s.Ledger)
 	b.checkSameState()
 
-	m := b.Members[0]
-	m.Stop()
-	m.Exe = exe // back
-	if err := m.Start(); err != nil {
-		t.Fatal(err)
-	}
-	b.eventually("the old version refuses the data of the new one", func() error {
-		if m.Running() {
-			return errors.New("still running")
-		}
-		return nil
-	})
-	if !strings.Contains(memberlog.LastLine(m), "too old for the cluster") {
-		t.Errorf("unexpected last log line: %q", memberlog.LastLine(m))
-	}
-	if out, err := exec.Command(exe, "disk", "check", "--dir", m.Dir).CombinedOutput(); !strings.Contains(string(out), "too old") {
-		t.Errorf("checking the new version's data with the old version: %v\n%s", err, out)
-	}
+	b.checkRefusesToStart(b.Members[0], exe)
 }
 
 // A member running an old version drops a field it doesn't know. After it's
@@ -156,6 +136,26 @@ func (b *boundary) restartWith(m *loopback.Member, exe string) {
 	b.awaitReady()
 }
 
+// checkRefusesToStart stops m, and checks that the binary old won't use its data.
+func (b *boundary) checkRefusesToStart(m *loopback.Member, old string) {
+	b.t.Helper()
+	m.Stop()
+	m.Exe = old
+	b.startMember(m)
+	b.eventually("the old version refuses the data of the new one", func() error {
+		if m.Running() {
+			return errors.New("still running")
+		}
+		return nil
+	})
+	if !strings.Contains(memberlog.LastLine(m), "too old for the cluster") {
+		b.t.Errorf("unexpected last log line: %q", memberlog.LastLine(m))
+	}
+	if out, err := exec.Command(old, "disk", "check", "--dir", m.Dir).CombinedOutput(); !strings.Contains(string(out), "too old") {
+		b.t.Errorf("checking the new version's data with the old version: %v\n%s", err, out)
+	}
+}
+
 // awaitUpgradeHint waits until "status" suggests the command to finish an
 // upgrade or, if want is false, no longer does.
 func (b *boundary) awaitUpgradeHint(want bool) {
@@ -166,6 +166,15 @@ func (b *boundary) awaitUpgradeHint(want bool) {
 			return errors.New(out)
 		}
 		return nil
+	})
+}
+
+// finishUpgrade asks for the switch to the new format, retrying until all members answer.
+func (b *boundary) finishUpgrade() {
+	b.t.Helper()
+	b.eventually("the upgrade is finished when all members answer", func() error {
+		_, err := b.CLI(b.ctx, "boundary", "finish-upgrade")
+		return err
 	})
 }
 
