@@ -78,7 +78,7 @@ func findSimilarHop(key string, hops map[string]api.NextHop) (api.NextHop, bool)
 }
 
 // losesSettings reports whether key, an address without an entry, looks like
-// h's server but lacks its login or TLS settings. isReplacing means that the
+// h's server without its login or TLS settings. isReplacing means that the
 // route used h until now. Otherwise, loopback ports count as separate servers,
 // since unrelated filters and tunnels often listen there.
 func losesSettings(key string, h api.NextHop, isReplacing bool) bool {
