@@ -79,10 +79,9 @@ type Job struct {
 	AllowDuplicates bool      // store the message even if the mailbox already has it
 }
 
-// Outlook describes how other mail has been faring at a job's destination, on
-// all members.
+// Outlook describes how other mail has been faring at a job's destination.
 type Outlook struct {
-	HasWorked  bool // it has accepted mail since the job was last deferred
+	HasWorked  bool // it has accepted mail since the job was last deferred; for a next hop, from this member
 	IsStalled  bool // a next hop keeps failing for several messages, and accepts none
 	RejectsAll bool // a smart host seems to be rejecting our account
 }

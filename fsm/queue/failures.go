@@ -49,21 +49,22 @@ func updateHopRecord(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome, b
 // recordSuccess ends the stalls that relaying r has disproved.
 func recordSuccess(t *tables.Tx, r *tables.Recipient, by mail.MemberID) {
 	h := t.HopRecord(r.RecordedHop())
-	if !h.IsDeferring && len(h.MemberFailures) == 0 {
+	own := h.Member(by)
+	hasFailures := func(m tables.MemberRecord) bool { return len(m.Failures) > 0 }
+	if !own.IsDeferring && len(h.Failures) == 0 && !slices.ContainsFunc(h.Members, hasFailures) {
 		return // the usual case, which must not cost a write
 	}
 
 	if n := h.MinFailures(); len(h.Failures) >= n && t.Now().Sub(h.Failures[n-1].At) >= tables.LongStall {
 		h.StallEnded = t.Now()
 	}
-	if h.IsDeferring {
-		h.Worked = t.Now()
+	if own.IsDeferring {
+		own.Worked = t.Now()
 	}
 	if r.Attempts == 0 {
 		h.WorkedAtOnce = t.Now()
 	}
-	h.IsDeferring, h.Failures = false, nil
-	h.MemberFailures = slices.DeleteFunc(h.MemberFailures, func(f tables.Failure) bool { return f.Member == by })
+	h.Failures, own.Failures, own.IsDeferring = nil, nil, false
 	prune(t, &h)
 	t.PutHopRecord(h)
 }
@@ -72,15 +73,16 @@ func recordSuccess(t *tables.Tx, r *tables.Recipient, by mail.MemberID) {
 // deferred recipients. A message that was partly relayed is no sign of a stall.
 func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.MemberID, isPartlyRelayed bool) {
 	h := t.HopRecord(m.Recipients[recipients[0]].RecordedHop())
-	h.IsDeferring = true
 	prune(t, &h)
+	own := h.Member(by)
+	own.IsDeferring = true
 	if m.HasNullSender() || isPartlyRelayed {
 		recipients = nil
 	}
 
 	for _, i := range recipients {
 		r := &m.Recipients[i]
-		f := tables.Failure{ID: m.ID, Index: i, Member: by, At: t.Now()}
+		f := tables.Failure{ID: m.ID, Index: i, At: t.Now()}
 		isNew := r.Attempts == 0
 		if h.NextHop == tables.AllMXDomains {
 			// On a quiet night, the only attempts are retries for dead domains.
@@ -95,9 +97,8 @@ func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.
 		if isFurtherFailure(h.Failures, f) {
 			h.Failures = append(h.Failures, f)
 		}
-		own := slices.DeleteFunc(slices.Clone(h.MemberFailures), func(x tables.Failure) bool { return x.Member != by })
-		if isNew && isFurtherFailure(own, f) {
-			h.MemberFailures = append(h.MemberFailures, f)
+		if isNew && isFurtherFailure(own.Failures, f) {
+			own.Failures = append(own.Failures, f)
 		}
 	}
 	t.PutHopRecord(h)
@@ -110,13 +111,16 @@ func isFurtherFailure(list []tables.Failure, f tables.Failure) bool {
 	return len(list) < maxFailures && !slices.ContainsFunc(list, isRelated)
 }
 
-// prune removes the failures that are over, to make room for current ones.
+// prune removes former members, and makes room by removing the failures that are over.
 func prune(t *tables.Tx, h *tables.HopRecord) {
 	if t.Now().Sub(h.Pruned) < pruneInterval {
 		return
 	}
 	isOver := func(f tables.Failure) bool { return t.FailingReply(h.NextHop, f) == nil }
 	h.Failures = slices.DeleteFunc(h.Failures, isOver)
-	h.MemberFailures = slices.DeleteFunc(h.MemberFailures, isOver)
+	h.Members = slices.DeleteFunc(h.Members, func(m tables.MemberRecord) bool { return t.Settings().Member(m.ID) == nil })
+	for i := range h.Members {
+		h.Members[i].Failures = slices.DeleteFunc(h.Members[i].Failures, isOver)
+	}
 	h.Pruned = t.Now()
 }

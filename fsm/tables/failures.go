@@ -34,27 +34,42 @@ type HopRecord struct {
 	NextHop string `cbor:"1,keyasint,omitempty" format:"2"` // from Recipient.RecordedHop
 	// Failures lists the first deferrals since any member's last success.
 	Failures []Failure `cbor:"2,keyasint,omitempty" format:"2"`
-	// MemberFailures lists, for each member, the first deferrals of new mail since
-	// its own last success.
-	MemberFailures []Failure `cbor:"3,keyasint,omitempty" format:"2"`
-	// Worked is the time of the first success since the latest deferral of any
-	// mail, or of an earlier one if IsDeferring is set.
-	Worked      mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
-	IsDeferring bool      `cbor:"5,keyasint,omitempty" format:"2"`
+	// Members has an element for each member whose mail has been deferred here.
+	Members []MemberRecord `cbor:"3,keyasint,omitempty" format:"2"`
 	// WorkedAtOnce is the time of the latest success at a first attempt. It's only
-	// kept up to date while there are MemberFailures.
-	WorkedAtOnce mail.Time `cbor:"6,keyasint,omitempty" format:"2"`
-	StallEnded   mail.Time `cbor:"7,keyasint,omitempty" format:"2"` // of the latest one that lasted LongStall
-	Pruned       mail.Time `cbor:"8,keyasint,omitempty" format:"2"` // when outdated failures were last removed
+	// kept up to date while a member has Failures.
+	WorkedAtOnce mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
+	StallEnded   mail.Time `cbor:"5,keyasint,omitempty" format:"2"` // of the latest one that lasted LongStall
+	Pruned       mail.Time `cbor:"6,keyasint,omitempty" format:"2"` // when outdated failures were last removed
+}
+
+// MemberRecord holds one member's outcomes at a next hop, which may refuse its
+// address or credential while accepting the others'.
+type MemberRecord struct {
+	ID mail.MemberID `cbor:"1,keyasint,omitempty" format:"2"`
+	// Failures lists the first deferrals of new mail since the member's last success.
+	Failures []Failure `cbor:"2,keyasint,omitempty" format:"2"`
+	// IsDeferring is set if any of its mail has been deferred since then.
+	IsDeferring bool `cbor:"3,keyasint,omitempty" format:"2"`
+	// Worked is when a success last cleared IsDeferring.
+	Worked mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
 }
 
 // Failure identifies a deferred recipient. It may have left the queue since.
 type Failure struct {
-	ID     mail.ID       `cbor:"1,keyasint,omitzero" format:"2"`
-	Index  int           `cbor:"2,keyasint,omitempty" format:"2"` // into the message's recipients
-	Target uint64        `cbor:"3,keyasint,omitempty" format:"2"` // hash of its address, or of its domain for AllMXDomains
-	Member mail.MemberID `cbor:"4,keyasint,omitempty" format:"2"` // made the attempt
-	At     mail.Time     `cbor:"5,keyasint,omitempty" format:"2"`
+	ID     mail.ID   `cbor:"1,keyasint,omitzero" format:"2"`
+	Index  int       `cbor:"2,keyasint,omitempty" format:"2"` // into the message's recipients
+	Target uint64    `cbor:"3,keyasint,omitempty" format:"2"` // hash of its address, or of its domain for AllMXDomains
+	At     mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
+}
+
+// Member returns a member's element of h.Members, which it adds if necessary.
+func (h *HopRecord) Member(id mail.MemberID) *MemberRecord {
+	i := slices.IndexFunc(h.Members, func(m MemberRecord) bool { return m.ID == id })
+	if i < 0 {
+		i, h.Members = len(h.Members), append(h.Members, MemberRecord{ID: id})
+	}
+	return &h.Members[i]
 }
 
 // RecordedHop returns the next hop whose HopRecord covers r, or "" if r isn't
@@ -123,8 +138,7 @@ func (t Tables) Stalls(h HopRecord) (stalls []Stall) {
 	}
 
 	for _, m := range t.Settings().Members {
-		own := slices.DeleteFunc(slices.Clone(h.MemberFailures), func(f Failure) bool { return f.Member != m.ID })
-		failures, reply := t.stillFailing(h, own)
+		failures, reply := t.stillFailing(h, h.Member(m.ID).Failures)
 		// Greylisting fails every member's new mail, and a total outage can overlap
 		// with one last success. Neither is this member's problem.
 		if failures != nil && h.WorkedAtOnce >= failures[1].At {
@@ -150,7 +164,7 @@ func (t Tables) stillFailing(h HopRecord, failures []Failure) (current []Failure
 }
 
 // MinFailures returns how many failures make a stall.
-func (h HopRecord) MinFailures() int {
+func (h *HopRecord) MinFailures() int {
 	if h.NextHop == AllMXDomains {
 		return MinStalledDomains
 	}

@@ -93,7 +93,7 @@ func addOutlook(v *tables.View, m *tables.Message, j *deliver.Job, now mail.Time
 		h := v.HopRecord(r.RecordedHop())
 		run, _ := v.RejectionRun(r.NextHop)
 		j.Outlook = deliver.Outlook{
-			HasWorked:  h.Worked > lastDeferral(m),
+			HasWorked:  h.Member(m.Primary).Worked > lastDeferral(m),
 			IsStalled:  mayExpire && isStalled(v, h, m.Primary, now),
 			RejectsAll: run.RejectsAll(),
 		}

@@ -129,12 +129,17 @@ func TestUnknownRecipientWithoutAStatusBouncesOnceOtherMailHasLeft(t *testing.T)
 	synctest.Test(t, func(t *testing.T) {
 		r := newRelay(t)
 		r.setRules(refuseIf(atRcpt, "550 No", func(r request) bool { return r.recipient == "typo@far.test" }))
-		alone := r.send(shop, to("typo@far.test"))
+		alone := r.send(shop, to("typo@far.test"), through(admintest.M1))
 		r.pass(time.Hour)
 		r.wantFate(queued, alone)
 
-		r.wantFate(returned, r.send(shop, to("typo@far.test", "bob@far.test")))
+		// The server may be refusing just that member.
+		r.wantFate(returned, r.send(shop, to("typo@far.test", "bob@far.test"), through(admintest.M2)))
 		r.pass(time.Hour)
+		r.wantFate(queued, alone)
+
+		r.send(shop, through(admintest.M1))
+		r.pass(4 * time.Hour)
 		r.wantFate(returned, alone)
 	})
 }
