@@ -42,8 +42,12 @@ func (e *headerEdit) set(name, value string) {
 // null sender is kept, because it prevents bounce loops.
 func (s *session) rewriteEnvelopeSender(tx *transaction) {
 	shared, original := s.client.listener.RewriteSender, tx.env.ReversePath
-	if shared != "" && tx.isSubmitted() && original != "" && original != shared {
+	switch {
+	case shared == "" || !tx.isSubmitted() || original == "":
+	case original != shared:
 		tx.env.ReversePath, tx.env.RewrittenFrom = shared, original
+	case tx.env.Return == mail.ReturnDefault: // as for rewritten mail, keep the text out of the shared mailbox
+		tx.env.Return = mail.ReturnHeaders
 	}
 }
 

@@ -23,7 +23,13 @@ import (
 // server or over plain HTTP.
 var httpClient = &http.Client{
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	Transport:     &http.Transport{Proxy: http.ProxyFromEnvironment, OnProxyConnectResponse: checkProxyResponse, DisableKeepAlives: true},
+	Transport: &http.Transport{
+		Proxy:                  http.ProxyFromEnvironment,
+		OnProxyConnectResponse: checkProxyResponse,
+		DisableKeepAlives:      true,
+		// Some firewalls drop a ClientHello with a post-quantum key share.
+		TLSClientConfig: &tls.Config{CurvePreferences: []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}},
+	},
 }
 
 // proxyError is the HTTP status with which a proxy refused to connect us.

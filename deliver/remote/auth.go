@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"io"
 	"net/smtp"
 	"slices"
 	"strings"
@@ -57,7 +58,9 @@ func (c Credential) methods() []authMethod {
 }
 
 // quirk returns the quirk of a server that refuses m.
-func (m authMethod) quirk() quirk { return quirk(fmt.Sprint("refuses ", m)) }
+func (m authMethod) quirk() quirk {
+	return quirk(fmt.Sprintf("refuses %s, initial response %t", m.mechanism, m.initialResponse))
+}
 
 // connectAndLogIn opens a session that's logged in with c. Each method gets a
 // new connection, because a server may hang up after refusing one.
@@ -83,10 +86,17 @@ func (t *Transport) connectAndLogIn(ctx context.Context, to target, c Credential
 		}
 		s.conn.Close()
 
-		if rejection, _ := errors.AsType[rejectionError](err); !rejection.blamesMethod || len(methods) == 1 {
+		// A hangup has too many other causes to try again at once. And if every
+		// method has been refused before, they're probably not the problem.
+		rejection, _ := errors.AsType[rejectionError](err)
+		hasHungUp := errors.Is(err, io.EOF) && len(methods) > 0
+		mayRetry := rejection.blamesMethod && len(methods) > 1 && !t.quirks.has(to, methods[0].quirk())
+		if rejection.blamesMethod || hasHungUp {
+			t.quirks.add(to, methods[0].quirk(), refusedMethodTTL)
+		}
+		if !mayRetry {
 			return nil, loginError{err}
 		}
-		t.quirks.add(to, methods[0].quirk(), refusedMethodTTL)
 	}
 }
 
@@ -121,7 +131,7 @@ func (s *session) logIn(ctx context.Context, c Credential, methods []authMethod)
 		if secrets.AppearIn(err.Error()) {
 			return errors.New("log in: invalid reply " + mail.WithheldReply)
 		}
-		return fmt.Errorf("log in: %w", err)
+		return fmt.Errorf("log in with AUTH %s: %w", methods[0].mechanism, err)
 	}
 
 	if r.Code != 235 {
@@ -131,7 +141,7 @@ func (s *session) logIn(ctx context.Context, c Credential, methods []authMethod)
 		err := mail.Replyf(451, "4.7.8", "%s rejected credential %q with AUTH %s: %s",
 			s.serverName, s.target.settings.Credential, methods[0].mechanism, r.String())
 		if r.Permanent() {
-			return rejectionError{error: err, blamesMethod: blamesMethod(r)}
+			return rejectionError{error: err, blamesMethod: blamesMethod(r, methods[0])}
 		}
 		return err
 	}
@@ -140,12 +150,12 @@ func (s *session) logIn(ctx context.Context, c Credential, methods []authMethod)
 	return nil
 }
 
-// blamesMethod reports whether r, a reply to AUTH, says that the server didn't
+// blamesMethod reports whether r, the reply to m, says that the server didn't
 // understand us, rather than that it checked the password.
-func blamesMethod(r mail.Reply) bool {
+func blamesMethod(r mail.Reply, m authMethod) bool {
 	switch r.Code {
-	case 500, 501: // some servers use these for a wrong password, with a security status
-		return !strings.HasPrefix(r.Enhanced, "5.7.")
+	case 500, 501: // these can mean a wrong password too, unless the command's syntax was unusual
+		return m.initialResponse && !strings.HasPrefix(r.Enhanced, "5.7.")
 	case 502, 504:
 		return r.Enhanced != "5.7.8"
 	}

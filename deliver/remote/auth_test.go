@@ -48,6 +48,7 @@ func TestAuthDialogues(t *testing.T) {
 		"nothing else":     {password, "AUTH LOGIN", "", "AUTH LOGIN|504 no", "rejected"},
 		"wrong password":   {password, "AUTH LOGIN PLAIN", "", "AUTH PLAIN " + plain + "|535 no", "rejected"},
 		"wrong, with 501":  {password, "AUTH LOGIN PLAIN", "", "AUTH PLAIN " + plain + "|501 5.7.0 no", "rejected"},
+		"wrong, bare 501":  {password, "AUTH LOGIN PLAIN CRAM-MD5", "AUTH PLAIN " + plain + "|501 no|", login + "501 no", "rejected"},
 		"wrong, with 534":  {password, "AUTH LOGIN PLAIN", "", "AUTH PLAIN " + plain + "|534 5.7.9 no", "rejected"},
 		"temporary":        {password, "AUTH LOGIN PLAIN", "", "AUTH PLAIN " + plain + "|454 later", "failed"},
 		"endless":          {password, "AUTH PLAIN", "", "AUTH PLAIN " + plain + "|334|" + plain + "|334", "failed"},
@@ -76,6 +77,18 @@ func TestAuthDialogues(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestHangupDuringLoginChangesTheNextMechanism(t *testing.T) {
+	f := &fakeServer{script: script{"AUTH": hangUp}}
+	tr, addr := logInTo(t, f)
+	f.extensions = "AUTH PLAIN LOGIN"
+	for _, want := range []string{"AUTH PLAIN", "AUTH LOGIN"} {
+		if _, err := tr.TestLogin(t.Context(), addr); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error about %s", err, want)
+		}
+	}
+	f.wantConnections(t, 2)
 }
 
 // transcriptServer expects lines[0], replies with lines[1], and so on. It hangs
