@@ -81,9 +81,11 @@ type Job struct {
 
 // Outlook describes how other mail has been faring at a job's destination.
 type Outlook struct {
-	HasWorked  bool // it has accepted mail since the job was last deferred; for a next hop, from this member
+	// HasWorked is set if it has accepted mail since the job was last deferred, or
+	// for a DSN, first deferred. For a next hop, only this member's mail counts.
+	HasWorked  bool
 	IsStalled  bool // a next hop keeps failing for several messages, and accepts none
-	RejectsAll bool // a smart host seems to be rejecting our account
+	RejectsAll bool // a smart host seems to be rejecting our account, and not just outsiders' mail
 }
 
 // AlertSender is the sender of a DSN or alert for servers that reject the null

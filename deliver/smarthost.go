@@ -29,10 +29,11 @@ var (
 	quotaStatuses = []string{"5.4.5", "5.1.90", "5.7.233"}
 )
 
-// MayConcernAccount reports whether r is a permanent rejection that doesn't
-// clearly blame the recipient's address, or the message's size or form.
-func MayConcernAccount(r mail.Reply) bool {
-	isTooLarge := slices.Contains(sizeStatuses, r.Enhanced) || r.Code == 552 && r.Enhanced == ""
+// MayConcernAccount reports whether res has a Rejection that doesn't clearly blame
+// the recipient's address, or the message's size or form.
+func (res RecipientResult) MayConcernAccount() bool {
+	r := res.Rejection
+	isTooLarge := slices.Contains(sizeStatuses, r.Enhanced) || res.AfterContent && r.Code == 552 && r.Enhanced == ""
 	isMalformed := strings.HasPrefix(r.Enhanced, "5.6.")
 	return r.Permanent() && !slices.Contains(addressStatuses, r.Enhanced) && !isTooLarge && !isMalformed
 }
@@ -41,17 +42,23 @@ func MayConcernAccount(r mail.Reply) bool {
 // recipient's mailbox is unknown, disabled or full.
 func mayRejectAddress(res RecipientResult, r mail.Reply) bool {
 	isPlausible := slices.Contains(mailboxStatuses, r.Enhanced) || slices.Contains(vagueStatuses, r.Enhanced)
-	return r.Permanent() && (slices.Contains(addressStatuses, r.Enhanced) || isPlausible && !res.RejectsMessage)
+	isForRecipient := res.Remote != "" && !res.RejectsMessage
+	return r.Permanent() && (slices.Contains(addressStatuses, r.Enhanced) || isPlausible && isForRecipient)
 }
 
-// Holds reports whether j can stay queued if its next hop rejects it with r.
-func (j *Job) Holds(r mail.Reply) bool {
+// Holds reports whether j can stay queued after the Rejection in res.
+func (j *Job) Holds(res RecipientResult) bool {
+	r := res.Rejection
 	switch {
-	case !MayConcernAccount(r):
+	case j.IsDSN && j.IsOwn && j.ToSmartHost: // a bounce is the last chance to tell anyone
+		return r.Permanent() && !slices.Contains(addressStatuses, r.Enhanced)
+	case !res.MayConcernAccount():
 		return false
-	case j.alwaysHolds():
+	case j.RetryRejected && !j.NullSender: // some providers never accept the null sender
 		return true
 	case !j.ToSmartHost || !j.BounceIsBlocked:
+		return false
+	case res.AfterContent && r.Code == 552 && r.Enhanced == "5.7.0": // Google's reply for a forbidden attachment
 		return false
 	}
 	// Spam that we forward must not pile up in the queue, so an outsider's mail
@@ -59,26 +66,31 @@ func (j *Job) Holds(r mail.Reply) bool {
 	return j.IsOwn || j.Outlook.RejectsAll || slices.Contains(quotaStatuses, r.Enhanced)
 }
 
-// alwaysHolds reports whether RetryRejected applies to j. It doesn't to the null
-// sender, which some providers never accept.
-func (j *Job) alwaysHolds() bool { return j.RetryRejected && !j.NullSender }
-
 // holdRejected turns the rejections that j holds into deferrals.
 //
 // A reply that may only mean "unknown recipient" isn't held once we've seen the
 // server accept other mail, in this attempt or since the previous one. Asking it
-// with a callout instead would look like address harvesting.
+// with a callout instead would look like address harvesting. That could be
+// mistaken, so it doesn't apply to a DSN, whose failure nobody would notice.
 func holdRejected(j *Job, results []RecipientResult) {
 	anyAccepted := slices.ContainsFunc(results, func(res RecipientResult) bool { return res.Reply.Code/100 == 2 })
 	for i := range results {
 		res := &results[i]
 		isServerWorking := anyAccepted || j.Recipients[i].Held && j.Outlook.HasWorked
-		isUnknown := isServerWorking && mayRejectAddress(*res, res.Rejection) && !j.alwaysHolds()
-		if j.Holds(res.Rejection) && !isUnknown {
+		isUnknown := isServerWorking && mayRejectAddress(*res, res.Rejection) && !j.RetryRejected && !j.IsDSN
+		if j.Holds(*res) && !isUnknown {
 			res.Reply = *mail.Replyf(451, "4.7.0", "held after rejection: %s", res.Rejection.String())
 			res.held = true
 		}
 	}
+}
+
+// rejectsDSNAddress returns mail.Outcome.RejectsAddress for a result of j.
+func rejectsDSNAddress(j *Job, res RecipientResult) bool {
+	if res.held { // so this is its last attempt
+		return j.IsDSN && j.Outlook.HasWorked && mayRejectAddress(res, res.Rejection)
+	}
+	return j.IsDSN && mayRejectAddress(res, res.Reply)
 }
 
 // blameOf returns what res says about our account at j's smart host. It only
@@ -86,10 +98,9 @@ func holdRejected(j *Job, results []RecipientResult) {
 // raise a warning.
 func blameOf(j *Job, r Recipient, res RecipientResult) mail.Blame {
 	status := res.Rejection.Enhanced
+	mayBeSpam := res.AfterContent && (status == "" || strings.HasPrefix(status, "5.7.")) && !slices.Contains(quotaStatuses, status)
 	switch {
-	case !j.ToSmartHost || j.NullSender || !r.IsFirst || !MayConcernAccount(res.Rejection):
-		return 0
-	case !j.IsOwn && !slices.Contains(quotaStatuses, status): // or outsiders could get their mail held; see Holds
+	case !j.ToSmartHost || j.NullSender || !r.IsFirst || !res.MayConcernAccount() || mayBeSpam && !j.IsOwn:
 		return 0
 	case !mayRejectAddress(res, res.Rejection):
 		return mail.BlameAccount

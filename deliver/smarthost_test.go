@@ -35,6 +35,10 @@ func TestSmartHostRejections(t *testing.T) {
 		"reserved domain":            {holding, 501, "5.1.5", false, false, 0},
 		"too large":                  {holding, 552, "5.3.4", true, false, 0},
 		"too large, without status":  {holding, 552, "", true, false, 0},
+		"a limit with code 552":      {holding, 552, "", false, true, mail.BlameUnclear},
+		"forbidden attachment":       {blocked, 552, "5.7.0", true, false, mail.BlameAccount},
+		"our bounce is too large":    {Job{ToSmartHost: true, IsOwn: true, IsDSN: true, NullSender: true}, 552, "", true, true, 0},
+		"forwarded, and refused":     {outsider, 554, "5.2.0", true, false, mail.BlameAccount},
 		"malformed":                  {holding, 550, "5.6.11", true, false, 0},
 		"null sender":                {Job{ToSmartHost: true, RetryRejected: true, NullSender: true}, 550, "", true, false, 0},
 		"the bounce has a way out":   {Job{ToSmartHost: true, IsOwn: true}, 550, "5.4.5", true, false, mail.BlameAccount},
@@ -47,7 +51,7 @@ func TestSmartHostRejections(t *testing.T) {
 		j.Accepted, j.Expires = start, start.Add(time.Hour)
 		j.Recipients = []Recipient{{IsFirst: true, Held: true}}
 		r := mail.Reply{Code: c.code, Enhanced: c.status}
-		results := []RecipientResult{{Reply: r, Rejection: r, RejectsMessage: c.ofMessage}}
+		results := []RecipientResult{{Reply: r, Rejection: r, Remote: "relay.test", RejectsMessage: c.ofMessage, AfterContent: c.ofMessage}}
 		holdRejected(&j, results)
 
 		o := outcomeOf(&j, j.Recipients[0], results[0], start, 0)

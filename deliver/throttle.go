@@ -1,6 +1,7 @@
 package deliver
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -19,7 +20,7 @@ const (
 
 // throttling holds a smart host's Throttled results since it last accepted mail.
 type throttling struct {
-	sender      string // of the latest one, unless that caused a pause
+	sender      string // login or address for the latest one, unless that caused a pause
 	pausedUntil mail.Time
 }
 
@@ -32,7 +33,8 @@ func IsConnectionLimit(r mail.Reply) bool { return r.Code == 432 && r.Enhanced =
 // must no longer include j.
 func (c *circuit) recordThrottling(j *Job, results []RecipientResult, now mail.Time) {
 	has := func(matches func(RecipientResult) bool) bool { return slices.ContainsFunc(results, matches) }
-	sender := strings.ToLower(mail.WithoutDetail(j.ReversePath))
+	// One application may use a different address for each message.
+	sender := strings.ToLower(cmp.Or(j.Trace.User, mail.WithoutDetail(j.ReversePath)))
 
 	switch t := &c.throttling; {
 	case has(func(res RecipientResult) bool { return IsConnectionLimit(res.Reply) }):
@@ -40,7 +42,7 @@ func (c *circuit) recordThrottling(j *Job, results []RecipientResult, now mail.T
 	case has(func(res RecipientResult) bool { return res.Reply.Code/100 == 2 }):
 		t.sender = ""
 	// Outsiders can make up any number of senders.
-	case !has(func(res RecipientResult) bool { return res.Throttled }) || !j.IsOwn || sender == "":
+	case !has(func(res RecipientResult) bool { return res.Throttled }) || !j.IsOwn || j.NullSender:
 	case t.sender == "" || t.sender == sender:
 		t.sender = sender
 	default:

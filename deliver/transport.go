@@ -71,6 +71,7 @@ type RecipientResult struct {
 	// RejectsMessage is set if the server refused the sender or the content,
 	// rather than replying for this recipient alone.
 	RejectsMessage bool
+	AfterContent   bool // the server had seen some or all of the content
 	held           bool // see holdRejected
 	viaFallback    bool // see mail.Outcome.ViaFallback
 

@@ -47,7 +47,6 @@ func setFormat(t *tables.Tx, c command.UseFormat) (res command.Result) {
 	default:
 		b.Format = c.Format
 		res.Count = 1
-		t.DeleteRange(tables.LocalHopRecords, tables.LocalHopRecords.End())
 	}
 	t.PutBoundary(b)
 	return res

@@ -116,6 +116,7 @@ func (f *FSM) Installing() bool {
 func (f *FSM) FinishInstall() {
 	b := f.db.NewBatch()
 	b.Delete([]byte(localPrefix + rowInstalling))
+	b.DeleteRange(tables.HopRecords(), tables.HopRecords().End()) // they lack the outcomes that the snapshot covers
 	b.Commit()
 	f.db.Sync()
 }

@@ -23,7 +23,7 @@ type stalledHop struct {
 }
 
 func findStalledHops(v *tables.View, now mail.Time) (hops []stalledHop) {
-	for h := range v.HopRecords() {
+	for h := range v.AllHopRecords() {
 		for _, s := range v.Stalls(h) {
 			limit := maxUnusable
 			switch {

@@ -35,7 +35,8 @@ func (d *delivery) refusalCodes(err error) (codes mail.Reply, ok bool) {
 		return codes, false
 	}
 	softened := softenRejection(r, d.target)
-	staysQueued := softened.Temporary() || requiresAuthOrTLS(r) || d.attempt.Holds(r)
+	isHeld := d.attempt.Holds(deliver.RecipientResult{Rejection: r, AfterContent: true}) // the stage at which the least is held
+	staysQueued := softened.Temporary() || requiresAuthOrTLS(r) || isHeld
 	return mail.Reply{Code: r.Code, Enhanced: r.Enhanced}, staysQueued
 }
 

@@ -143,6 +143,7 @@ func (d *delivery) contentResult(r, rejection mail.Reply) deliver.RecipientResul
 		Remote:         d.serverName,
 		Down:           d.isMailboxServer() && isClosing(r),
 		Rejection:      rejection,
+		AfterContent:   true,
 		RejectsMessage: !d.target.lmtp, // LMTP replies for each recipient
 	}
 }

@@ -25,7 +25,7 @@ func (t *Transport) deliverOwnDSN(ctx context.Context, a *deliver.Attempt) []del
 	// Some providers refuse the null sender, at any stage, but they normally
 	// accept the address that the client used.
 	mayBlameSender := func(res deliver.RecipientResult) bool {
-		return res.RejectsMessage || deliver.MayConcernAccount(res.Rejection)
+		return res.RejectsMessage || res.MayConcernAccount()
 	}
 	if a.AlertSender.Address == "" && areAllRejected(results, mayBlameSender) {
 		substituted := *a
@@ -35,7 +35,7 @@ func (t *Transport) deliverOwnDSN(ctx context.Context, a *deliver.Attempt) []del
 	}
 
 	// Whatever got the original rejected, such as an attachment, is in the bounce too.
-	if areAllRejected(results, func(res deliver.RecipientResult) bool { return res.RejectsMessage }) {
+	if areAllRejected(results, func(res deliver.RecipientResult) bool { return res.AfterContent }) {
 		if shortened, err := withoutOriginal(a); err == nil {
 			results = t.deliverAs(ctx, shortened)
 		}

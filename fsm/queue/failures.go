@@ -56,7 +56,10 @@ func recordSuccess(t *tables.Tx, r *tables.Recipient, by mail.MemberID) {
 	}
 
 	if n := h.MinFailures(); len(h.Failures) >= n && t.Now().Sub(h.Failures[n-1].At) >= tables.LongStall {
-		h.StallEnded = t.Now()
+		h.StallEnded, h.LastShared = t.Now(), t.Now()
+	}
+	if len(own.Failures) > 1 {
+		h.LastShared = t.Now()
 	}
 	if own.IsDeferring {
 		own.Worked = t.Now()
@@ -84,31 +87,29 @@ func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.
 		r := &m.Recipients[i]
 		f := tables.Failure{ID: m.ID, Index: i, At: t.Now()}
 		isNew := r.Attempts == 0
-		if h.NextHop == tables.AllMXDomains {
-			// On a quiet night, the only attempts are retries for dead domains.
-			f.Target = xxhash.Sum64String(r.NextHop)
-			if isNew && isFurtherFailure(h.Failures, f) {
-				h.Failures = append(h.Failures, f)
+		own.Deferred = t.Now()
+		switch {
+		case h.NextHop != tables.AllMXDomains:
+			f.Target = xxhash.Sum64String(directory.AddressKey(mail.WithoutDetail(r.Address)))
+			isRelated := func(x tables.Failure) bool { return x.ID == f.ID || x.Target == f.Target }
+			h.Failures = addFailure(h.Failures, f, isRelated)
+			if isNew {
+				own.Failures = addFailure(own.Failures, f, isRelated)
 			}
-			break
-		}
-
-		f.Target = xxhash.Sum64String(directory.AddressKey(mail.WithoutDetail(r.Address)))
-		if isFurtherFailure(h.Failures, f) {
-			h.Failures = append(h.Failures, f)
-		}
-		if isNew && isFurtherFailure(own.Failures, f) {
-			own.Failures = append(own.Failures, f)
+		case isNew: // on a quiet night, the only attempts are retries for dead domains
+			f.Target = xxhash.Sum64String(r.NextHop)
+			h.Failures = addFailure(h.Failures, f, func(x tables.Failure) bool { return x.Target == f.Target })
 		}
 	}
 	t.PutHopRecord(h)
 }
 
-// isFurtherFailure reports whether list has room for f, and has neither its
-// message nor its recipient yet.
-func isFurtherFailure(list []tables.Failure, f tables.Failure) bool {
-	isRelated := func(x tables.Failure) bool { return x.ID == f.ID || x.Target == f.Target }
-	return len(list) < maxFailures && !slices.ContainsFunc(list, isRelated)
+// addFailure appends f to list, unless that's full or has a related failure.
+func addFailure(list []tables.Failure, f tables.Failure, isRelated func(tables.Failure) bool) []tables.Failure {
+	if len(list) >= maxFailures || slices.ContainsFunc(list, isRelated) {
+		return list
+	}
+	return append(list, f)
 }
 
 // prune removes former members, and makes room by removing the failures that are over.

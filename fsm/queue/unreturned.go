@@ -22,7 +22,7 @@ func isOwedBounce(t *tables.Tx, m *tables.Message, r mail.AttemptResult, o mail.
 		return o.Result == mail.Expired && (o.Held || recipient.Held)
 	}
 	hasBounce := r.Bounce != nil && !m.SuppressesDSN()
-	return hasBounce && m.IsOwn() && m.RequestedDSN(recipient).Notify.Wants(mail.NotifyFailure)
+	return hasBounce && t.IsOwn(m) && m.RequestedDSN(recipient).Notify.Wants(mail.NotifyFailure)
 }
 
 // awaitBounce keeps m for as long as its bounce is queued; see Tables.IsKeptForSender.

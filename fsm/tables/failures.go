@@ -39,8 +39,11 @@ type HopRecord struct {
 	// WorkedAtOnce is the time of the latest success at a first attempt. It's only
 	// kept up to date while a member has Failures.
 	WorkedAtOnce mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
-	StallEnded   mail.Time `cbor:"5,keyasint,omitempty" format:"2"` // of the latest one that lasted LongStall
-	Pruned       mail.Time `cbor:"6,keyasint,omitempty" format:"2"` // when outdated failures were last removed
+	// LastShared is when a member last recovered from several failures, or a long
+	// stall ended. Either suggests that the others' failures have the same cause.
+	LastShared mail.Time `cbor:"7,keyasint,omitempty" format:"2"`
+	StallEnded mail.Time `cbor:"5,keyasint,omitempty" format:"2"` // of the latest one that lasted LongStall
+	Pruned     mail.Time `cbor:"6,keyasint,omitempty" format:"2"` // when outdated failures were last removed
 }
 
 // MemberRecord holds one member's outcomes at a next hop, which may refuse its
@@ -52,14 +55,15 @@ type MemberRecord struct {
 	// IsDeferring is set if any of its mail has been deferred since then.
 	IsDeferring bool `cbor:"3,keyasint,omitempty" format:"2"`
 	// Worked is when a success last cleared IsDeferring.
-	Worked mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
+	Worked   mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
+	Deferred mail.Time `cbor:"5,keyasint,omitempty" format:"2"` // latest deferral of mail with a sender
 }
 
 // Failure identifies a deferred recipient. It may have left the queue since.
 type Failure struct {
 	ID     mail.ID   `cbor:"1,keyasint,omitzero" format:"2"`
 	Index  int       `cbor:"2,keyasint,omitempty" format:"2"` // into the message's recipients
-	Target uint64    `cbor:"3,keyasint,omitempty" format:"2"` // hash of its address, or of its domain for AllMXDomains
+	Target uint64    `cbor:"3,keyasint,omitempty" format:"2"` // for counting: a hash of its address, or its MX domain
 	At     mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
 }
 
@@ -83,31 +87,23 @@ func (r *Recipient) RecordedHop() string {
 	return hop
 }
 
-// hopRecords returns the key prefix of the records. Format 1 has no such table,
-// so until the cluster switches, each member keeps them as local rows. That's
-// safe because no replicated row depends on them.
-func (t Tables) hopRecords() Key {
-	if t.Settings().Boundary.UsesFormat(2) {
-		return Tab(tabHopRecord)
-	}
-	return slices.Clone(LocalHopRecords)
-}
-
-// LocalHopRecords is the key prefix of the records in format 1.
-var LocalHopRecords = Key{'l', tabHopRecord}
+// HopRecords returns the key prefix of the records. They're local rows, which
+// each member derives from the reports that it applies, so they don't depend on
+// the cluster's format. No replicated row may depend on them.
+func HopRecords() Key { return Key("lhop/") }
 
 // HopRecord returns a next hop's record, which is empty if it has never deferred mail.
 func (t Tables) HopRecord(nextHop string) HopRecord {
-	h, _ := load[HopRecord](t, t.hopRecords().Text(nextHop))
+	h, _ := load[HopRecord](t, HopRecords().Text(nextHop))
 	h.NextHop = nextHop
 	return h
 }
 
-// HopRecords iterates over the records, including those of next hops that are no longer used.
-func (t Tables) HopRecords() iter.Seq[HopRecord] { return Rows[HopRecord](t, t.hopRecords()) }
+// AllHopRecords iterates over the records, including those of next hops that are no longer used.
+func (t Tables) AllHopRecords() iter.Seq[HopRecord] { return Rows[HopRecord](t, HopRecords()) }
 
 // PutHopRecord writes h.
-func (t *Tx) PutHopRecord(h HopRecord) { t.Put(t.hopRecords().Text(h.NextHop), h) }
+func (t *Tx) PutHopRecord(h HopRecord) { t.Put(HopRecords().Text(h.NextHop), h) }
 
 // FailingReply returns the last reply for f's recipient, or nil if we're no longer
 // trying to deliver it to nextHop.
@@ -138,14 +134,25 @@ func (t Tables) Stalls(h HopRecord) (stalls []Stall) {
 	}
 
 	for _, m := range t.Settings().Members {
-		failures, reply := t.stillFailing(h, h.Member(m.ID).Failures)
-		// Greylisting fails every member's new mail, and a total outage can overlap
-		// with one last success. Neither is this member's problem.
-		if failures != nil && h.WorkedAtOnce >= failures[1].At {
+		own := h.Member(m.ID)
+		if failures, reply := t.stillFailing(h, own.Failures); failures != nil && h.singlesOut(own, failures) {
 			stalls = append(stalls, Stall{Member: &m, Since: failures[0].At, Reply: reply})
 		}
 	}
 	return stalls
+}
+
+// singlesOut reports whether a member's current failures are its own problem.
+func (h *HopRecord) singlesOut(own *MemberRecord, failures []Failure) bool {
+	switch since := failures[0].At; {
+	case h.WorkedAtOnce < failures[1].At: // a total outage can overlap with one last success
+		return false
+	case h.LastShared < since:
+		return true
+	default:
+		// With greylisting, or after an outage, its retries just come later than the others'.
+		return own.Deferred > h.LastShared && own.Deferred.Sub(since) >= LongStall
+	}
 }
 
 // stillFailing returns as many of the oldest current failures as it takes to

@@ -12,7 +12,7 @@ import (
 // is a range of keys. A key consists of 'r' (for replicated), the table's
 // letter, and then the table's components. Their order determines what a single
 // scan can find. Times and IDs are big-endian, so they sort chronologically. A
-// new table can take any unused letter or digit, but existing ones are stored on disk
+// new table can take any unused letter, but existing ones are stored on disk
 // and must never change.
 //
 // Each comment below has the form "components: contents", omitting the contents
@@ -88,7 +88,6 @@ const (
 	tabStored     = 'C' // client kind and name: bytes of mail stored for that client
 	tabPurged     = 'G' // lowercase database name: the period purged by an administrator
 	tabMailCount  = 'M' // minute, nonce: a member's mail statistics for that minute
-	tabHopRecord  = '0' // next hop: its recent outcomes
 )
 
 // Keys of the single-row tables.

@@ -127,14 +127,6 @@ func (m *Message) IsSubmitted() bool {
 	return mayRelay && m.Trace.Forwarded == mail.Forwarded{}
 }
 
-// IsOwn reports whether the message's sender is one of our own clients, rather
-// than an address that an outsider may have forged. Mail for our mailboxes needs
-// a login for that, since an inbound gateway is often allowed to relay too.
-func (m *Message) IsOwn() bool {
-	isRelayed := func(r Recipient) bool { return r.NextHop != "" }
-	return m.IsSubmitted() && (m.Trace.User != "" || slices.ContainsFunc(m.Recipients, isRelayed))
-}
-
 // HasFailures reports whether any recipient has failed or expired.
 func (m *Message) HasFailures() bool {
 	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.State == Failed || r.State == Expired })

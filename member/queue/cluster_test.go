@@ -195,6 +195,11 @@ func through(member mail.MemberID) func(*mail.Submission) {
 	return func(s *mail.Submission) { s.Primary = member }
 }
 
+// withoutLogin makes a message come from relay-networks.
+func withoutLogin(s *mail.Submission) {
+	s.Trace = mail.Trace{Client: mail.Client{Kind: mail.TrustedClient, Name: "192.0.2.1"}}
+}
+
 // fromOutside makes a message one that a stranger's mail was forwarded as.
 func fromOutside(s *mail.Submission) {
 	s.Trace = mail.Trace{Client: mail.Client{Kind: mail.UntrustedClient, Name: "192.0.2.0/24"}}

@@ -18,13 +18,13 @@ import (
 // isOwn returns deliver.Job.IsOwn for m.
 func isOwn(v *tables.View, m *tables.Message) bool {
 	if !m.IsDSN() {
-		return m.IsOwn()
+		return v.IsOwn(m)
 	}
 	if m.Envelope.Relay {
 		return true
 	}
 	original, ok := v.Message(m.Origin) // version 0.9.0 didn't set Relay in DSNs
-	return ok && original.IsOwn()
+	return ok && v.IsOwn(original)
 }
 
 // bounceRoute returns the queue that a DSN about m would go to. That's
@@ -91,14 +91,33 @@ func addOutlook(v *tables.View, m *tables.Message, j *deliver.Job, now mail.Time
 		j.Outlook.HasWorked = v.HasDeliveries(r.Database, lastDeferral(m))
 	} else {
 		h := v.HopRecord(r.RecordedHop())
-		run, _ := v.RejectionRun(r.NextHop)
 		j.Outlook = deliver.Outlook{
-			HasWorked:  h.Member(m.Primary).Worked > lastDeferral(m),
+			HasWorked:  hasWorked(h.Member(m.Primary), m),
 			IsStalled:  mayExpire && isStalled(v, h, m.Primary, now),
-			RejectsAll: run.RejectsAll(),
+			RejectsAll: rejectsAll(v, r.NextHop, j.IsOwn),
 		}
 	}
 	j.BounceIsBlocked = isBounceBlocked(v, m, r, j.Outlook)
+}
+
+// hasWorked returns deliver.Outlook.HasWorked for m, given its owner's record.
+func hasWorked(own *tables.MemberRecord, m *tables.Message) bool {
+	if m.IsDSN() {
+		return own.Worked > m.Accepted
+	}
+	// A server with an hourly limit has always worked since the last attempt, so
+	// it must not have deferred anything else since.
+	return own.Worked > lastDeferral(m) && !own.IsDeferring
+}
+
+// rejectsAll returns deliver.Outlook.RejectsAll. Outsiders could otherwise get
+// their mail held by having some of it rejected.
+func rejectsAll(v *tables.View, nextHop string, isOwnJob bool) bool {
+	run, _ := v.RejectionRun(nextHop)
+	return run.RejectsAll() && (isOwnJob || slices.ContainsFunc(run.Recipients, func(r tables.RejectedRecipient) bool {
+		m, ok := v.Message(r.ID)
+		return ok && v.IsOwn(m)
+	}))
 }
 
 // isStalled returns deliver.Outlook.IsStalled for a member's mail.

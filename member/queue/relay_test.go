@@ -152,6 +152,8 @@ func TestOutsidersNeitherFillTheQueueNorRaiseWarnings(t *testing.T) {
 		r.sendMany(20, victim, fromOutside, saying("SPAM"))
 		forwarded := func(s *mail.Submission) { s.Trace.Forwarded.Address = "192.0.2.9" }
 		r.send(victim, forwarded, saying("SPAM"))
+		r.commit(command.KindDirectory, command.Directory{Groups: []directory.Group{{Address: "all@example.test", Members: []string{"a@far.test"}}}})
+		r.sendMany(3, victim, withoutLogin, to("all@example.test"), saying("SPAM")) // through a gateway
 		r.pass(time.Minute)
 		if n := r.status().Queue.Messages; n > 0 || len(r.find(victim, "")) > 0 {
 			t.Errorf("%d messages are queued, and %d were sent to the forged sender", n, len(r.find(victim, "")))
@@ -175,6 +177,76 @@ func TestForwardedMailIsHeldWhileTheAccountIsBlocked(t *testing.T) {
 			r.setRules()
 			r.pass(time.Hour)
 			r.wantFate(delivered, forwarded...)
+		})
+	}
+}
+
+func TestBlockedAccountIsReportedWithOnlyForwardedMail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRelay(t)
+		r.setRules(refuse(atMail, "550 5.7.1 Account suspended"))
+		r.sendMany(10, "friend@far.test", fromOutside)
+		r.wantWarning("rejecting all mail")
+		if n := r.status().Queue.Messages; n > 0 {
+			t.Errorf("outsiders got %d messages held", n)
+		}
+	})
+}
+
+func TestHourlyLimitWithoutAStatusLosesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRelay(t)
+		sentByHour := map[time.Time]int{}
+		r.setRules(refuseIf(atRcpt, "550 Hourly limit exceeded", func(request) bool {
+			hour := time.Now().Truncate(time.Hour)
+			sentByHour[hour]++
+			return sentByHour[hour] > 10
+		}))
+		var messages []message
+		for range 80 {
+			messages = append(messages, r.send(shop))
+			r.pass(3 * time.Minute)
+		}
+		r.pass(5 * day)
+		checkRecovery(r, messages, nil)
+	})
+}
+
+func TestBounceWithoutARouteIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRelay(t)
+		r.commit(command.KindDirectory, command.Directory{
+			Domains: []directory.Domain{{Name: "far.test", Kind: directory.Relay, NextHop: providerAddress}},
+			Remove:  []command.ObjectName{{Kind: ops.Domain, Name: "*"}},
+		})
+		r.setRules(unknownUsers)
+		r.send(shop, withoutLogin, to("typo@far.test"))
+		r.wantWarning(unreturnedText)
+	})
+}
+
+func TestSenderThatIsRejectedWithoutAStatusCountsAsTold(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRelay(t)
+		r.setRules(refuseIf(atRcpt, "550 No", func(r request) bool { return r.recipient == "noreply@site.test" }), unknownUsers)
+		r.send("noreply@site.test", to("typo@far.test"))
+		r.sendMany(3, shop)
+		r.pass(3 * day)
+		r.wantWarning("")
+	})
+}
+
+func TestNoMemberIsBlamedAfterAnOutage(t *testing.T) {
+	for _, outage := range []time.Duration{2 * time.Minute, 3 * time.Hour} {
+		inBubble(t, outage.String(), func(t *testing.T) {
+			r := newRelay(t)
+			r.setRules(refuse(atData, "550 5.4.5 Daily limit"))
+			r.sendMany(12, shop)
+			r.pass(outage)
+			r.setRules()
+			r.send(shop)
+			r.pass(time.Minute)
+			r.wantWarning("")
 		})
 	}
 }
@@ -224,7 +296,7 @@ func TestOrdinaryFailuresRaiseNoWarning(t *testing.T) {
 			r.sendMany(12, shop, to("full@far.test"))
 		},
 		"greylisting": func(r *relay) {
-			firstSeen := map[string]time.Time{}
+			firstSeen := map[string]time.Time{"known@far.test": {}}
 			r.setRules(refuseIf(atRcpt, "451 4.7.1 come back later", func(r request) bool {
 				if _, ok := firstSeen[r.recipient]; !ok {
 					firstSeen[r.recipient] = time.Now()
@@ -232,6 +304,7 @@ func TestOrdinaryFailuresRaiseNoWarning(t *testing.T) {
 				return time.Since(firstSeen[r.recipient]) < 5*time.Minute
 			}))
 			r.sendMany(12, shop)
+			r.send(shop, to("known@far.test"))
 		},
 		"a suspension": func(r *relay) {
 			r.setRules(refuse(atMail, "451 4.3.0 maintenance"))
@@ -284,8 +357,11 @@ func TestThrottlingCostsOneLoginPerMessage(t *testing.T) {
 	for _, at := range []stage{atMail, atRcpt, atData, atContent} {
 		inBubble(t, string(at), func(t *testing.T) {
 			r := newRelay(t)
-			r.setRules(refuseIf(at, "421 4.7.0 Try again later", func(r request) bool { return r.sender == scanner }))
-			throttled := r.sendMany(30, scanner)
+			r.setRules(refuseIf(at, "421 4.7.0 Try again later", func(r request) bool { return r.sender != shop }))
+			var throttled []message
+			for n := range 30 { // from one application
+				throttled = append(throttled, r.send(fmt.Sprintf("bounce-%d@site.test", n)))
+			}
 			r.wantFate(delivered, r.send(shop))
 			r.pass(5*time.Minute - 5*time.Second)
 			if n := r.countLogins(); n != 31 {
@@ -305,7 +381,7 @@ func TestThrottlingOfSeveralSendersPausesTheNextHop(t *testing.T) {
 		r.setRules(refuse(atMail, "421 4.7.0 Try again later"))
 		var messages []message
 		for range 15 {
-			messages = append(messages, r.send(shop), r.send(scanner))
+			messages = append(messages, r.send(shop, withoutLogin), r.send(scanner, withoutLogin))
 		}
 		r.pass(30 * time.Second)
 		if n := r.countLogins(); n != 2 {

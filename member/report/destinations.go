@@ -139,11 +139,11 @@ func BounceRuns(state viewer, runs []deliver.BounceRun) (list []api.BounceRun) {
 }
 
 // UnusableDestinations returns the next hops and databases that this member has
-// mail for, but that are unreachable or, for a database, deferring everything. MX domains are
-// combined into one entry. It's only included if at least tables.MinStalledDomains
-// are affected, and either DNS is down (dnsFailingSince is nonzero) or no other
-// domain has responded since. A next hop such as mx:relay.example, which an
-// administrator has named, is listed like any other next hop.
+// mail for, but that are unreachable or, for a database, deferring everything.
+// MX domains are combined into one entry. It's only included if at least
+// tables.MinStalledDomains are affected, and either DNS is down (dnsFailingSince
+// is nonzero) or no other domain has responded since. A next hop such as
+// mx:relay.example, which an administrator has named, is listed like any other.
 func UnusableDestinations(
 	state viewer, self mail.MemberID, destinations []deliver.DestinationStatus, dnsFailingSince time.Time,
 ) (list []api.UnusableDestination) {
