@@ -344,7 +344,7 @@ packages: export NFPM = github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1
 
 ## Build packages, archives, images and the Helm chart in bin/packages. To build just one: ARCHITECTURES=amd64 FORMATS=deb.
 packages:
-	cmd/mailraft/packaging/build.sh
+	deploy/packaging/build.sh
 
 ## Build only the container image for this architecture.
 image:

@@ -136,7 +136,7 @@ func TestKeysAreDocumented(t *testing.T) {
 // The packaged configuration file must be valid once "boundary init" has filled
 // in the blanks.
 func TestPackagedConfiguration(t *testing.T) {
-	d, err := config.LoadDraft("cmd/mailraft/packaging/mailraft.toml")
+	d, err := config.LoadDraft("deploy/packaging/mailraft.toml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,9 +9,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// cmd/mailraft/packaging/mailraft.bash must complete every command and flag.
+// deploy/packaging/mailraft.bash must complete every command and flag.
 func TestCompletionScript(t *testing.T) {
-	const path = "packaging/mailraft.bash"
+	const path = "../../deploy/packaging/mailraft.bash"
 	old, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

@@ -39,10 +39,10 @@ func TestCommandsDocument(t *testing.T) {
 	}
 	for path, body := range map[string]string{
 		"../../docs/reference/commands.md": tabulateCommands(listCommands()),
-		"packaging/manual.md":              describeCommands(listCommands()),
+		"../../deploy/packaging/manual.md": describeCommands(listCommands()),
 	} {
 		intro := head
-		if path == "packaging/manual.md" {
+		if path == "../../deploy/packaging/manual.md" {
 			_, intro, _ = strings.Cut(head, "\n## Conventions\n")
 			intro = "## Conventions\n" + intro
 		}

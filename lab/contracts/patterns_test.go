@@ -92,7 +92,7 @@ func expandMakefile(text string) string {
 
 // The linker silently ignores -X for a variable that doesn't exist.
 func TestVersionVariableExists(t *testing.T) {
-	m := linkerFlag.FindStringSubmatch(readFile(t, root+"cmd/mailraft/packaging/build.sh"))
+	m := linkerFlag.FindStringSubmatch(readFile(t, root+"deploy/packaging/build.sh"))
 	if m == nil {
 		t.Fatal("build.sh has no -X flag")
 	}

@@ -145,7 +145,7 @@ func (f files) moveImports(name, from, to string) error {
 // describeProject updates the package metadata and the documentation.
 func (f files) describeProject(d decision) error {
 	const (
-		packages    = "cmd/mailraft/packaging/nfpm.yaml"
+		packages    = "deploy/packaging/nfpm.yaml"
 		chart       = "deploy/helm/Chart.yaml"
 		collection  = "deploy/ansible/galaxy.yml"
 		maintaining = "docs/development/maintaining.md"

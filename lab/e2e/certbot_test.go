@@ -14,7 +14,7 @@ import (
 // the certificate and key don't match.
 func TestCertbotHook(t *testing.T) {
 	t.Parallel()
-	hook, err := os.ReadFile("../../cmd/mailraft/packaging/certbot-hook.sh")
+	hook, err := os.ReadFile("../../deploy/packaging/certbot-hook.sh")
 	if err != nil {
 		t.Fatal(err)
 	}

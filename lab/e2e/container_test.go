@@ -178,7 +178,7 @@ func TestContainersWithTokens(t *testing.T) {
 func buildImage(t *testing.T) string {
 	dir := t.TempDir()
 	path := dir + "/mailraft-0.1.0-image-amd64.tar"
-	runCommand(t, "cp", exe, "../../cmd/mailraft/packaging/mailraft.toml", dir)
+	runCommand(t, "cp", exe, "../../deploy/packaging/mailraft.toml", dir)
 	runCommand(t, "sh", "-c", `go run ../image "$0" "$1" 0.1.0 >"$2"`, dir, runtime.GOARCH, path)
 	return path
 }

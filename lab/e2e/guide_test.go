@@ -74,7 +74,7 @@ func (g *guide) newHost(i int) *guideHost {
 			g.t.Fatal(err)
 		}
 	}
-	packaged, err := os.ReadFile("../../cmd/mailraft/packaging/mailraft.toml")
+	packaged, err := os.ReadFile("../../deploy/packaging/mailraft.toml")
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -282,7 +282,7 @@ func (h *guideHost) startService() {
 // when the test ends.
 func (h *guideHost) launch(env ...string) {
 	h.t.Helper()
-	unit, err := os.ReadFile("../../cmd/mailraft/packaging/mailraft.service")
+	unit, err := os.ReadFile("../../deploy/packaging/mailraft.service")
 	if err != nil {
 		h.t.Fatal(err)
 	}

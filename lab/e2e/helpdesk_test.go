@@ -174,7 +174,7 @@ func (b *boundary) startHelpdesk() string {
 		b.t.Fatalf("%v: %s", err, out)
 	}
 
-	unit, err1 := os.ReadFile("../../cmd/mailraft/packaging/mailraft-console.service")
+	unit, err1 := os.ReadFile("../../deploy/packaging/mailraft-console.service")
 	environment, err2 := os.ReadFile(dir + "/console.env")
 	group, err3 := user.LookupGroup("www-data")
 	config := fmt.Sprintf("daemon off; user www-data; pid %s/pid; events {} http { access_log off; %s }", dir, p.Block("proxy_pass"))

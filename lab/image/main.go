@@ -64,7 +64,7 @@ type manifest struct {
 	Layers   []string
 }
 
-// write builds an image from the files that cmd/mailraft/packaging/build.sh
+// write builds an image from the files that deploy/packaging/build.sh
 // placed in dir, and writes it to out. The output is reproducible.
 func write(out io.Writer, dir, architecture, version string, created time.Time) error {
 	layer, err := packLayer(dir, created)

@@ -5,7 +5,7 @@ set -eu
 umask 022 # file permissions carry over into the packages
 : "$VERSION" "$GOTOOLCHAIN" "$NFPM" "$ARCHITECTURES" "$FORMATS"
 
-here=cmd/mailraft/packaging
+here=deploy/packaging
 out=bin/packages
 module=$(go list -m)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) # for reproducible builds
@@ -29,7 +29,7 @@ build_programs() {
 write_manual() {
 	{
 		printf '%% mailraft 8\n\n# NAME\n\nmailraft - replicated mail queue\n\n'
-		sed -E -e '/^<!--/d' -e 's/<br>/\n\n/' -e 's/\[([^]]+)\]\([^)]*\)/\1/g' cmd/mailraft/packaging/manual.md
+		sed -E -e '/^<!--/d' -e 's/<br>/\n\n/' -e 's/\[([^]]+)\]\([^)]*\)/\1/g' deploy/packaging/manual.md
 	} >"$out/manual.md"
 	go run github.com/cpuguy83/go-md2man/v2 -in "$out/manual.md" -out "$out/mailraft.8"
 	gzip -9n "$out/mailraft.8"

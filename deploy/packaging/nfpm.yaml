@@ -39,7 +39,7 @@ contents:
   - src: ${STAGE}/mailraft-handover.service
     dst: /usr/lib/systemd/system/mailraft-handover.service
     expand: true
-  - src: cmd/mailraft/packaging/dovecot-restart.conf
+  - src: deploy/packaging/dovecot-restart.conf
     dst: /usr/lib/systemd/system/dovecot.service.d/10-mailraft.conf
     file_info:
       mode: 0644
@@ -49,12 +49,12 @@ contents:
   - src: ${STAGE}/mailraft-restart.service
     dst: /usr/lib/systemd/system/mailraft-restart.service
     expand: true
-  - src: cmd/mailraft/packaging/certbot-hook.sh
+  - src: deploy/packaging/certbot-hook.sh
     dst: /etc/letsencrypt/renewal-hooks/deploy/mailraft
     type: config
     file_info:
       mode: 0755
-  - src: cmd/mailraft/packaging/needrestart.conf
+  - src: deploy/packaging/needrestart.conf
     dst: /etc/needrestart/conf.d/mailraft.conf
     type: config
     file_info:
@@ -102,9 +102,9 @@ rpm:
   buildhost: localhost # for reproducible builds
 
 scripts:
-  postinstall: cmd/mailraft/packaging/postinstall.sh
-  preremove: cmd/mailraft/packaging/preremove.sh
-  postremove: cmd/mailraft/packaging/postremove.sh
+  postinstall: deploy/packaging/postinstall.sh
+  preremove: deploy/packaging/preremove.sh
+  postremove: deploy/packaging/postremove.sh
 
 overrides:
   deb:
