@@ -26,7 +26,7 @@
 //	member/proposal   proposing commands to the replicated log
 //	member/queue      accepting mail and scheduling deliveries
 //	member/copies     monitoring mailbox database copies
-//	member/pressure   measuring disk space, memory use and queue length
+//	member/gauge      measuring disk space, memory use and queue length
 //	member/settingsfile  applying routes and parameters declared in a file
 //	member/report     this member's status and metrics
 //	member/rates      time series for the console's charts

@@ -5,11 +5,11 @@ import (
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 )
 
 func TestExhaustedMemberIsOnlyNeededWithoutAnotherQuorum(t *testing.T) {
-	full := resubmit.PressureOf(resubmit.Resource{Name: resubmit.Disk, Level: resubmit.High, Value: 1, High: 1 << 30})
+	full := pressure.Of(pressure.Resource{Name: pressure.Disk, Level: pressure.High, Value: 1, High: 1 << 30})
 	for _, c := range []struct {
 		name      string
 		exhausted []mail.MemberID
@@ -29,9 +29,9 @@ func TestExhaustedMemberIsOnlyNeededWithoutAnotherQuorum(t *testing.T) {
 		for _, id := range []mail.MemberID{1, 2, 3, 4} {
 			s.Members = append(s.Members, tables.Member{ID: id, Up: id != c.down})
 		}
-		var members []resubmit.MemberPressure
+		var members []pressure.Member
 		for _, id := range c.exhausted {
-			members = append(members, resubmit.MemberPressure{ID: id, Pressure: full})
+			members = append(members, pressure.Member{ID: id, Pressure: full})
 		}
 
 		if got := describeMembers(&s, members, c.silent)[0].IsNeeded; got != c.want {

@@ -8,6 +8,7 @@ import (
 	"mailraft/cluster/leader"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/pressure"
 	"mailraft/resubmit"
 )
 
@@ -29,16 +30,16 @@ func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 }
 
 // Pressure returns this member's most recent back pressure measurement.
-func (e *Engine) Pressure() resubmit.Pressure { return e.pressure.Last() }
+func (e *Engine) Pressure() pressure.Pressure { return e.pressure.Last() }
 
 // resubmitPressure returns this member's back pressure as it applies to
 // resubmission. A witness's level is always Normal, since it doesn't deliver
 // mail and has no new content to store when mail is resubmitted. It does store
 // the log and state, so its readings still show whether it's about to run out.
-func (e *Engine) resubmitPressure() resubmit.Pressure {
+func (e *Engine) resubmitPressure() pressure.Pressure {
 	p := e.Pressure()
 	if e.isWitness(e.id.ID) {
-		p.Level = resubmit.Normal
+		p.Level = pressure.Normal
 	}
 	return p
 }
@@ -54,17 +55,17 @@ func (e *Engine) countActiveMessages(limit int64) int64 {
 // memberPressures returns the members' latest reports of their back pressure to
 // the active manager. Ours is also added directly, since a new leader may not
 // have reported to itself yet.
-func (e *Engine) memberPressures() []resubmit.MemberPressure {
-	members := append(e.activeManager.Pressures(), resubmit.MemberPressure{ID: e.id.ID, Pressure: e.resubmitPressure()})
+func (e *Engine) memberPressures() []pressure.Member {
+	members := append(e.activeManager.Pressures(), pressure.Member{ID: e.id.ID, Pressure: e.resubmitPressure()})
 	return describeMembers(e.fsm.Settings(), members, e.node.Unresponsive())
 }
 
 // describeMembers fills in the Name and IsNeeded fields of members. A server
 // that has just died is unresponsive, but stays up until well after its failover.
-func describeMembers(s *tables.Settings, members []resubmit.MemberPressure, unresponsive []mail.MemberID) []resubmit.MemberPressure {
+func describeMembers(s *tables.Settings, members []pressure.Member, unresponsive []mail.MemberID) []pressure.Member {
 	safeVoters := 0
 	for _, m := range s.Members {
-		isExhausted := slices.ContainsFunc(members, func(p resubmit.MemberPressure) bool { return p.ID == m.ID && p.IsExhausted() })
+		isExhausted := slices.ContainsFunc(members, func(p pressure.Member) bool { return p.ID == m.ID && p.IsExhausted() })
 		if m.Up && s.IsVoter(m.ID) && !isExhausted && !slices.Contains(unresponsive, m.ID) {
 			safeVoters++
 		}

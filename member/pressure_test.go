@@ -16,8 +16,8 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/ledger"
 	"mailraft/internal/mail"
+	"mailraft/internal/pressure"
 	"mailraft/member/config"
-	"mailraft/resubmit"
 )
 
 // The queue grows while mail can't be delivered. Resubmit requests are
@@ -28,11 +28,11 @@ func TestPressure(t *testing.T) {
 		c.Pressure.MaxMemory, c.Pressure.QueueMedium, c.Pressure.QueueHigh = "1GiB", 5, 10
 	})
 	m := h.members[0]
-	resource := func(name string) resubmit.Resource {
+	resource := func(name string) pressure.Resource {
 		p := m.Pressure()
-		i := slices.IndexFunc(p.Resources, func(r resubmit.Resource) bool { return r.Name == name })
+		i := slices.IndexFunc(p.Resources, func(r pressure.Resource) bool { return r.Name == name })
 		if i < 0 {
-			return resubmit.Resource{}
+			return pressure.Resource{}
 		}
 		return p.Resources[i]
 	}
@@ -74,7 +74,7 @@ func TestPressure(t *testing.T) {
 		t.Errorf("suspended: %+v", r)
 	}
 	post(h.ctx, 3)
-	h.until("the queue is too long", func() bool { return resource("queue").Level == resubmit.High })
+	h.until("the queue is too long", func() bool { return resource("queue").Level == pressure.High })
 	if _, err := m.queue.Begin(h.ctx, mail.Client{}); err == nil || !strings.HasPrefix(err.Error(), "452 4.3.1 Queue on m1.example.test is full") {
 		t.Errorf("Begin returned %v, want a 452 reply for a full queue", err)
 	}

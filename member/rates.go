@@ -6,8 +6,8 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/internal/mail"
+	"mailraft/internal/pressure"
 	"mailraft/member/rates"
-	"mailraft/resubmit"
 )
 
 // startRates starts recording this member's per-minute mail counts for the
@@ -64,7 +64,7 @@ func (m *Member) countMail() rates.Totals {
 // unknown without a quorum, since other members may have changed the queue.
 func (m *Member) queueLength() (messages int, known bool) {
 	for _, r := range m.Pressure().Resources {
-		if r.Name == resubmit.Queue && m.node.Lease().Valid() {
+		if r.Name == pressure.Queue && m.node.Lease().Valid() {
 			return int(r.Value), true
 		}
 	}

@@ -13,9 +13,9 @@ import (
 	"mailraft/cluster/link"
 	"mailraft/deliver"
 	"mailraft/internal/mail"
+	"mailraft/internal/pressure"
 	"mailraft/member/report"
 	"mailraft/member/statehash"
-	"mailraft/resubmit"
 )
 
 // Any member can serve "mailraft status". It collects a report from each member
@@ -150,7 +150,7 @@ func (m *Member) localReport() api.MemberReport {
 	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), m.milters, m.smtpPorts, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.activeManager)
-		_, r.LeaderView.RequestDelayReason = resubmit.Highest(m.memberPressures())
+		_, r.LeaderView.RequestDelayReason = pressure.Highest(m.memberPressures())
 	}
 	return r
 }

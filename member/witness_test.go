@@ -15,10 +15,10 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
+	"mailraft/internal/pressure"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/member/recovery"
-	"mailraft/resubmit"
 )
 
 // addWitness adds a witness to the cluster and waits for it to pass its checks.
@@ -71,8 +71,8 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	if targets, _ := w.mailboxWatch.Targets(); len(targets) > 0 {
 		t.Errorf("the witness probes %v", targets)
 	}
-	h.until("the disk of the witness is short", func() bool { return w.Pressure().Level == resubmit.Medium })
-	if level, why := resubmit.Highest(w.memberPressures()); level != resubmit.Normal {
+	h.until("the disk of the witness is short", func() bool { return w.Pressure().Level == pressure.Medium })
+	if level, why := pressure.Highest(w.memberPressures()); level != pressure.Normal {
 		t.Errorf("resubmission is paused: %s", why)
 	}
 	if len(w.resubmitPressure().Resources) == 0 {

@@ -3,8 +3,7 @@
 //
 // A resubmit request redelivers that mail from the Safety Net. [Driver] runs on
 // the leader, and advances the requests as fast as rate limits, new mail and
-// back pressure allow. Each member measures its back pressure with a [Meter]
-// for each resource.
+// back pressure allow. Package internal/pressure defines the levels.
 //
 // Start with driver.go. DESIGN.md has the full rules. The package only proposes
 // changes to the replicated state, and keeps nothing that the next leader would

@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/internal/pressure"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -40,7 +41,7 @@ const (
 	windowPollInterval  = 10 * time.Millisecond  // used while a request's window is full
 	minBackoff          = 100 * time.Millisecond // after an error; doubles up to maxBackoff
 	maxBackoff          = 5 * time.Second
-	pressureGracePeriod = 2 * MaxReportInterval // time for all members to report their pressure to a new leader
+	pressureGracePeriod = 2 * pressure.MaxReportInterval // time for all members to report their pressure to a new leader
 )
 
 // Request describes an open resubmit request. Its counts include the mail that
@@ -90,7 +91,7 @@ type Requests interface {
 // in each class.
 type Driver struct {
 	requests  Requests
-	pressures func() []MemberPressure
+	pressures func() []pressure.Member
 	log       hclog.Logger
 
 	started      time.Time
@@ -112,7 +113,7 @@ type pacer struct {
 
 // NewDriver returns a Driver for r. The pressures function must return the back
 // pressure of every member that has reported it recently.
-func NewDriver(r Requests, pressures func() []MemberPressure, log hclog.Logger) *Driver {
+func NewDriver(r Requests, pressures func() []pressure.Member, log hclog.Logger) *Driver {
 	return &Driver{
 		requests:    r,
 		pressures:   pressures,
@@ -163,7 +164,7 @@ func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
 	if err := d.applyBackPressure(ctx, list, members); err != nil {
 		return idleInterval, err
 	}
-	if !slices.ContainsFunc(members, MemberPressure.hasLongQueue) {
+	if !slices.ContainsFunc(members, pressure.Member.HasLongQueue) {
 		ignoreDeferred(list)
 	}
 
@@ -188,13 +189,13 @@ const (
 // assessPressure returns the severity of the members' back pressure for q, and
 // the reason for it. Users are missing an automatic request's mail, so it only
 // stops to keep the quorum.
-func assessPressure(q Request, members []MemberPressure) (severity, string) {
+func assessPressure(q Request, members []pressure.Member) (severity, string) {
 	for _, m := range members {
-		if reason := m.describeExhaustion(); reason != "" && m.IsNeeded {
+		if reason := m.DescribeExhaustion(); reason != "" && m.IsNeeded {
 			return exhausted, m.Name + ": " + reason
 		}
 	}
-	if level, reason := Highest(members); level >= Medium && !q.IsAutomatic {
+	if level, reason := pressure.Highest(members); level >= pressure.Medium && !q.IsAutomatic {
 		return strained, reason
 	}
 	return harmless, ""
@@ -206,7 +207,7 @@ func assessPressure(q Request, members []MemberPressure) (severity, string) {
 //
 // A request is only suspended once at each severity, so that an administrator
 // can overrule us by resuming it.
-func (d *Driver) applyBackPressure(ctx context.Context, list []Request, members []MemberPressure) error {
+func (d *Driver) applyBackPressure(ctx context.Context, list []Request, members []pressure.Member) error {
 	mayResume := time.Since(d.started) >= pressureGracePeriod
 	for i, q := range list {
 		current, reason := assessPressure(q, members)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/pressure"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -25,7 +26,7 @@ type testRequests struct {
 	commitTime time.Duration // per batch
 	advanceErr error
 	running    int // concurrent calls to Advance
-	members    []MemberPressure
+	members    []pressure.Member
 	suspends   []string // calls to Suspend
 	batches    int
 	deliver    bool          // deliver new messages immediately
@@ -75,7 +76,7 @@ func (r *testRequests) drive(t *testing.T) (endTerm func()) {
 	return endTerm
 }
 
-func (r *testRequests) pressures() []MemberPressure {
+func (r *testRequests) pressures() []pressure.Member {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.members
@@ -83,15 +84,15 @@ func (r *testRequests) pressures() []MemberPressure {
 
 // Readings for a member whose space-min is 1000.
 var (
-	diskMedium = Resource{Name: Disk, Value: 1500, Medium: 2000, High: 1000, Level: Medium}
-	diskHigh   = Resource{Name: Disk, Value: 500, Medium: 2000, High: 1000, Level: High}
-	diskFull   = Resource{Name: Disk, Value: 499, Medium: 2000, High: 1000, Level: High}
+	diskMedium = pressure.Resource{Name: pressure.Disk, Value: 1500, Medium: 2000, High: 1000, Level: pressure.Medium}
+	diskHigh   = pressure.Resource{Name: pressure.Disk, Value: 500, Medium: 2000, High: 1000, Level: pressure.High}
+	diskFull   = pressure.Resource{Name: pressure.Disk, Value: 499, Medium: 2000, High: 1000, Level: pressure.High}
 )
 
 // setPressure sets the readings of member 1, which is the only one to report.
 func (r *testRequests) setPressure(readings ...Resource) {
 	r.set(func() {
-		r.members = []MemberPressure{{ID: 1, Name: "m1", Pressure: PressureOf(readings...), IsNeeded: true}}
+		r.members = []pressure.Member{{ID: 1, Name: "m1", Pressure: pressure.Of(readings...), IsNeeded: true}}
 	})
 }
 
@@ -256,11 +257,11 @@ func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 // A failover's request starts with the backlog of a broken mailbox, and must
 // get past it. If the queue is already long, it must not fill it instead.
 func TestAutomaticRequestGetsPastDeferringMailbox(t *testing.T) {
-	for level, want := range map[Level]int{Normal: 100, Medium: 0} {
+	for level, want := range map[pressure.Level]int{pressure.Normal: 100, pressure.Medium: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			const backlog = 2 * maxWindow
 			r := newTestRequests()
-			r.setPressure(diskHigh, Resource{Name: Queue, Level: level})
+			r.setPressure(diskHigh, pressure.Resource{Name: pressure.Queue, Level: level})
 			r.add(1, 100, func(q *testRequest) {
 				q.IsAutomatic = true
 				q.sentBefore, q.Pending, q.Deferred = backlog, backlog, backlog
@@ -382,16 +383,16 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 func TestAutomaticRequestOnlyStopsToKeepTheQuorum(t *testing.T) {
 	for _, c := range []struct {
 		name    string
-		reading Resource
+		reading pressure.Resource
 		isSpare bool
 		want    int
 	}{
 		{name: "disk below space-min", reading: diskHigh, want: 1000},
-		{name: "long queue", reading: Resource{Name: Queue, Level: High}, want: 1000},
-		{name: "medium memory use", reading: Resource{Name: Memory, Level: Medium}, want: 1000},
+		{name: "long queue", reading: pressure.Resource{Name: pressure.Queue, Level: pressure.High}, want: 1000},
+		{name: "medium memory use", reading: pressure.Resource{Name: pressure.Memory, Level: pressure.Medium}, want: 1000},
 		{name: "full disk on a member that the quorum can do without", reading: diskFull, isSpare: true, want: 1000},
 		{name: "full disk", reading: diskFull},
-		{name: "high memory use", reading: Resource{Name: Memory, Level: High}},
+		{name: "high memory use", reading: pressure.Resource{Name: pressure.Memory, Level: pressure.High}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			r := newTestRequests()

@@ -14,7 +14,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 	"mailraft/resubmit/activemanager"
 )
 
@@ -53,7 +53,7 @@ type Detector struct {
 	Manager *activemanager.Manager
 	// Pressure returns this member's back pressure, which Manager expects along
 	// with any probe results.
-	Pressure func() resubmit.Pressure
+	Pressure func() pressure.Pressure
 	// Ping opens and closes a TCP connection to addr, which is either host:port
 	// or a member's contact (ID@ADDRESS).
 	Ping func(ctx context.Context, addr string) error

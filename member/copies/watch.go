@@ -29,7 +29,7 @@ import (
 	"mailraft/fsm"
 	"mailraft/fsm/failover"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 	"mailraft/resubmit/activemanager"
 
 	"github.com/hashicorp/go-hclog"
@@ -42,7 +42,7 @@ type WatchConfig struct {
 	Leader     func() (id mail.MemberID, addr string) // id is 0 if there's no leader
 	Caller     link.Caller
 	Manager    *activemanager.Manager // receives the findings directly while this member is the leader
-	Pressure   func() resubmit.Pressure
+	Pressure   func() pressure.Pressure
 	Deliverer  *deliver.Deliverer
 	Transports map[string]deliver.Transport // keyed by address scheme
 	Logger     hclog.Logger
@@ -138,7 +138,7 @@ func classifyTest(result deliver.RecipientResult) activemanager.TestResult {
 // results and its own back pressure.
 type findings struct {
 	Copies   []activemanager.Finding `json:"copies"`
-	Pressure resubmit.Pressure       `json:"pressure"`
+	Pressure pressure.Pressure       `json:"pressure"`
 }
 
 // findingsMethod is the RPC that sends findings to the leader. The response

@@ -46,8 +46,8 @@ import (
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
+	"mailraft/internal/pressure"
 	"mailraft/member/proposal"
-	"mailraft/resubmit"
 	"mailraft/store/content"
 
 	"github.com/hashicorp/go-hclog"
@@ -76,7 +76,7 @@ type Config struct {
 	// CatchUp blocks until this member has applied every entry committed before
 	// the call.
 	CatchUp          func(context.Context) error
-	Pressure         func() resubmit.Pressure // reports how short this member is of disk, memory and queue space
+	Pressure         func() pressure.Pressure // reports how short this member is of disk, memory and queue space
 	Space            func() mail.Space        // measures this member's disk space
 	HandleCorruption func(error)              // discards the corrupt content identified by the error and queues a repair
 	Go               func(func())             // starts a goroutine that the member waits for at shutdown

@@ -13,7 +13,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 	"mailraft/smtpd"
 )
 
@@ -66,7 +66,7 @@ func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, erro
 // otherwise. Package resubmit defines the levels and resource names, because
 // back pressure also pauses resubmission.
 func (q *Queue) checkPressure() error {
-	if r, _ := q.Pressure().Worst(); r.Level >= resubmit.High {
+	if r, _ := q.Pressure().Worst(); r.Level >= pressure.High {
 		return q.shortageReply(r.Name)
 	}
 	return nil
@@ -76,9 +76,9 @@ func (q *Queue) checkPressure() error {
 // "disk", "memory" or "queue".
 func (q *Queue) shortageReply(resource string) *mail.Reply {
 	replies := map[string]*reply.Entry{
-		resubmit.Disk:   reply.DiskFull,
-		resubmit.Memory: reply.MemoryLow,
-		resubmit.Queue:  reply.QueueFull,
+		pressure.Disk:   reply.DiskFull,
+		pressure.Memory: reply.MemoryLow,
+		pressure.Queue:  reply.QueueFull,
 	}
 	return replies[resource].Reply(q.Hostname)
 }
@@ -91,7 +91,7 @@ func (q *Queue) beginUpload() (*upload, error) {
 	}
 	u, err := q.Replica.Begin(id)
 	if errors.Is(err, replica.ErrFull) {
-		return nil, q.shortageReply(resubmit.Disk)
+		return nil, q.shortageReply(pressure.Disk)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("begin upload: %w", err)
@@ -200,7 +200,7 @@ func (q *Queue) uploadError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, replica.ErrFull):
-		return q.shortageReply(resubmit.Disk)
+		return q.shortageReply(pressure.Disk)
 	// Our lease from the leader has lapsed too, so we're probably cut off, and
 	// the client should try another server.
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():

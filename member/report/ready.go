@@ -10,10 +10,10 @@ import (
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
+	"mailraft/internal/pressure"
 	"mailraft/member/config"
 	"mailraft/member/peering"
 	"mailraft/member/queue"
-	"mailraft/resubmit"
 	"mailraft/smtpd/ingress"
 	"mailraft/smtpd/milter"
 )
@@ -31,9 +31,9 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 	b, _ := v.Boundary()
 	self, _ := v.Member(q.Self)
 	free := q.Content.Stats().Free
-	pressure := q.Pressure()
+	load := q.Pressure()
 	settings := q.State.Settings()
-	worst, _ := pressure.Worst()
+	worst, _ := load.Worst()
 
 	checks := []api.Check{
 		checkQuorum(q.Lease, greeter),
@@ -52,8 +52,8 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 		},
 		{
 			Name:     api.CheckPressure,
-			OK:       pressure.Level < resubmit.High || self.Witness,
-			Reason:   "back pressure is high: " + pressure.Reason(),
+			OK:       load.Level < pressure.High || self.Witness,
+			Reason:   "back pressure is high: " + load.Reason(),
 			Resource: worst.Name,
 			Command:  "mailraft queue list",
 		},

@@ -18,7 +18,7 @@ import (
 	"mailraft/deliver"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 	"mailraft/smtpd"
 	"mailraft/smtpd/ingress"
 	"mailraft/smtpd/milter"
@@ -36,7 +36,7 @@ func Certificates(c *ingress.Certificates) (list []api.Certificate) {
 
 // Pressure converts back pressure readings to their admin API form. A negative
 // reading means that the value is unknown.
-func Pressure(p resubmit.Pressure) api.Pressure {
+func Pressure(p pressure.Pressure) api.Pressure {
 	v := api.Pressure{Level: p.Level.String()}
 	for _, r := range p.Resources {
 		v.Resources = append(v.Resources, api.Resource{

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 )
 
 // testBoundary is an in-memory Boundary whose members report each copy's health
@@ -118,7 +118,7 @@ func (b *testBoundary) report(m *Manager, id mail.MemberID) {
 	silent := b.silent[id]
 	b.mu.Unlock()
 	if !silent {
-		m.RecordReport(id, found, resubmit.Pressure{})
+		m.RecordReport(id, found, pressure.Pressure{})
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 )
 
 const noOther = "no other copy can be activated "
@@ -364,7 +364,7 @@ func TestManagerThatDoesNotLeadKeepsNoVotes(t *testing.T) {
 		if len(b.manager.votes) != 0 {
 			t.Error("votes were kept after the term ended")
 		}
-		b.manager.RecordReport(2, []Finding{{Database: "DB1", Copy: "a"}}, resubmit.Pressure{})
+		b.manager.RecordReport(2, []Finding{{Database: "DB1", Copy: "a"}}, pressure.Pressure{})
 		if len(b.manager.votes) != 0 {
 			t.Error("a report was recorded after the term ended")
 		}

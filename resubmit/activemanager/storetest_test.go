@@ -14,7 +14,7 @@ import (
 
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 )
 
 // testSite is a cluster whose members run a real Watch. The test controls how
@@ -54,7 +54,7 @@ func (s *testSite) start() {
 	for _, id := range s.voters {
 		w := &Watch{Targets: func() ([]Target, time.Duration) { return s.targets(id), failoverAfter }, Probe: s.probe, Test: s.test, Logger: s.log}
 		w.Send = func(_ context.Context, found []Finding) ([]string, error) {
-			s.manager.RecordReport(id, found, resubmit.Pressure{})
+			s.manager.RecordReport(id, found, pressure.Pressure{})
 			return s.manager.Suspects(), nil
 		}
 		wg.Go(func() { time.Sleep(time.Duration(id) * 1300 * time.Millisecond); w.Run(ctx) })

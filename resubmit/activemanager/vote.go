@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 )
 
 // This file counts the members' findings as votes. Requiring a majority means
@@ -29,7 +29,7 @@ func (v vote) isCurrent(s *State, c *Copy, now time.Time) bool {
 
 // receivedPressure is a member's latest report of its back pressure.
 type receivedPressure struct {
-	resubmit.Pressure
+	pressure.Pressure
 	received time.Time
 }
 
@@ -44,7 +44,7 @@ type receivedPressure struct {
 // opposite, and its start never moves back. For example, if a member claims a
 // day of failures but said the copy was healthy 5 seconds ago, we count 5
 // seconds.
-func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p resubmit.Pressure) {
+func (m *Manager) RecordReport(from mail.MemberID, findings []Finding, p pressure.Pressure) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.termStart.IsZero() {
@@ -228,12 +228,12 @@ const pressureLifetime = 30 * time.Second
 
 // Pressures returns the back pressure that the members have reported recently,
 // ordered by ID. It leaves the names empty.
-func (m *Manager) Pressures() (members []resubmit.MemberPressure) {
+func (m *Manager) Pressures() (members []pressure.Member) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(m.pressures)) {
 		if p := m.pressures[id]; time.Since(p.received) <= pressureLifetime {
-			members = append(members, resubmit.MemberPressure{ID: id, Pressure: p.Pressure})
+			members = append(members, pressure.Member{ID: id, Pressure: p.Pressure})
 		}
 	}
 	return members

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 )
 
 // Every member suddenly claims that a copy has been failing for a day. That
@@ -35,27 +35,27 @@ func TestHighestReportedPressure(t *testing.T) {
 			b.silent[id] = true
 		}
 		b.lead(t)
-		queue := resubmit.Meter{Name: "queue", Medium: 10, High: 20}
-		check := func(name string, wantLevel resubmit.Level, wantReason string) {
+		queue := pressure.Meter{Name: "queue", Medium: 10, High: 20}
+		check := func(name string, wantLevel pressure.Level, wantReason string) {
 			t.Helper()
 			members := b.manager.Pressures()
 			for i, m := range members {
 				members[i].Name = fmt.Sprintf("m%d", m.ID)
 			}
-			level, reason := resubmit.Highest(members)
+			level, reason := pressure.Highest(members)
 			if level != wantLevel || reason != wantReason {
 				t.Errorf("%s: got %s (%q), want %s (%q)", name, level, reason, wantLevel, wantReason)
 			}
 		}
-		b.manager.RecordReport(8, nil, resubmit.PressureOf(queue.Update(12)))
-		b.manager.RecordReport(9, nil, resubmit.PressureOf(queue.Update(30)))
-		b.manager.RecordReport(7, nil, resubmit.PressureOf(queue.Update(31)))
-		check("three members", resubmit.High, "m7: queue: 31, high threshold is 20")
+		b.manager.RecordReport(8, nil, pressure.Of(queue.Update(12)))
+		b.manager.RecordReport(9, nil, pressure.Of(queue.Update(30)))
+		b.manager.RecordReport(7, nil, pressure.Of(queue.Update(31)))
+		check("three members", pressure.High, "m7: queue: 31, high threshold is 20")
 		sleep(20 * time.Second)
-		b.manager.RecordReport(8, nil, resubmit.PressureOf(queue.Update(12)))
+		b.manager.RecordReport(8, nil, pressure.Of(queue.Update(12)))
 		sleep(20 * time.Second)
-		check("two reports are too old", resubmit.Medium, "m8: queue: 12, medium threshold is 10")
+		check("two reports are too old", pressure.Medium, "m8: queue: 12, medium threshold is 10")
 		sleep(20 * time.Second)
-		check("all reports are too old", resubmit.Normal, "")
+		check("all reports are too old", pressure.Normal, "")
 	})
 }

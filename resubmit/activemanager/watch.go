@@ -10,7 +10,7 @@ import (
 
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
-	"mailraft/resubmit"
+	"mailraft/internal/pressure"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -26,7 +26,7 @@ import (
 
 const (
 	minProbeInterval = time.Second
-	maxProbeInterval = resubmit.MaxReportInterval
+	maxProbeInterval = pressure.MaxReportInterval
 	// maxFailingInterval caps the probe interval of a failing copy, so that
 	// OnRecover can resume delivery within 5 seconds of a recovery.
 	maxFailingInterval  = 4 * time.Second

@@ -1,11 +1,11 @@
-// Package pressure computes a member's back pressure level from its free disk
-// space, its memory use and the length of the queue. A [Gauge] samples these in
-// the background.
+// Package gauge measures a member's back pressure: its free disk space, its
+// memory use and the length of the queue. A [Gauge] samples these in the
+// background, and converts them to the levels of package pressure.
 //
 // Acting on the level is left to other packages. At the medium level, package
 // resubmit pauses manual requests. At the high level, the member's queue also
 // stops accepting new mail.
-package pressure
+package gauge
 
 import (
 	"context"
@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/pressure"
 	"mailraft/member/config"
-	"mailraft/resubmit"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -26,7 +26,7 @@ const (
 	interval            = 2 * time.Second
 	countIntervalFactor = 200         // spend at most 1/200 of the time counting the queue
 	maxCountDelay       = time.Minute // overrides countIntervalFactor, so that one stalled count can't freeze the level for hours
-	unknown             = -1          // resubmit.Meter treats negative values as unknown
+	unknown             = -1          // pressure.Meter treats negative values as unknown
 )
 
 // Config holds a Gauge's thresholds and dependencies.
@@ -44,11 +44,11 @@ type Config struct {
 // meters aren't locked, because only Run touches them.
 type Gauge struct {
 	Config
-	disk   resubmit.Meter
-	memory resubmit.Meter
-	queue  resubmit.Meter
+	disk   pressure.Meter
+	memory pressure.Meter
+	queue  pressure.Meter
 	heap   []metrics.Sample
-	last   atomic.Pointer[resubmit.Pressure]
+	last   atomic.Pointer[pressure.Pressure]
 }
 
 // New returns a Gauge. It reports no pressure until Run takes the first measurement.
@@ -61,25 +61,25 @@ func New(c Config) *Gauge {
 	}
 	g := &Gauge{
 		Config: c,
-		disk:   resubmit.Meter{Name: resubmit.Disk, Medium: c.Disk.MediumBytes, High: c.Disk.MinBytes, LowerIsWorse: true},
-		memory: resubmit.Meter{Name: resubmit.Memory, Medium: percent(c.Levels.MemoryMedium), High: percent(c.Levels.MemoryHigh)},
-		queue:  resubmit.Meter{Name: resubmit.Queue, Medium: c.Levels.QueueMedium, High: c.Levels.QueueHigh},
+		disk:   pressure.Meter{Name: pressure.Disk, Medium: c.Disk.MediumBytes, High: c.Disk.MinBytes, LowerIsWorse: true},
+		memory: pressure.Meter{Name: pressure.Memory, Medium: percent(c.Levels.MemoryMedium), High: percent(c.Levels.MemoryHigh)},
+		queue:  pressure.Meter{Name: pressure.Queue, Medium: c.Levels.QueueMedium, High: c.Levels.QueueHigh},
 		// The level is based on the live heap as of the last GC, because the
 		// total heap size fluctuates with each GC cycle.
 		heap: []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}},
 	}
-	g.last.Store(&resubmit.Pressure{})
+	g.last.Store(&pressure.Pressure{})
 	return g
 }
 
 // Last returns the most recent measurement.
-func (g *Gauge) Last() resubmit.Pressure { return *g.last.Load() }
+func (g *Gauge) Last() pressure.Pressure { return *g.last.Load() }
 
 // Run takes a measurement every two seconds until ctx is done. Counting a long
 // queue is expensive, so the delay between counts grows in proportion to how
 // long they take, up to a minute.
 func (g *Gauge) Run(ctx context.Context) {
-	var queue resubmit.Resource
+	var queue pressure.Resource
 	var nextCount time.Time
 	for {
 		if begin := time.Now(); !begin.Before(nextCount) {
@@ -87,7 +87,7 @@ func (g *Gauge) Run(ctx context.Context) {
 			nextCount = time.Now().Add(min(countIntervalFactor*time.Since(begin), maxCountDelay))
 		}
 
-		current := resubmit.PressureOf(g.disk.Update(g.FreeSpace()), g.memory.Update(g.liveHeap()), queue)
+		current := pressure.Of(g.disk.Update(g.FreeSpace()), g.memory.Update(g.liveHeap()), queue)
 		previous := g.last.Swap(&current)
 		if current.Level != previous.Level {
 			g.OnChange()

@@ -1,4 +1,4 @@
-package resubmit
+package pressure
 
 import (
 	"encoding/json"
@@ -49,7 +49,7 @@ func TestWorstResourceDeterminesPressure(t *testing.T) {
 		{1500, 300, 1, High, "memory: 300 bytes in use, high threshold is 200"},
 		{5000, 1, 25, High, "queue: 25, high threshold is 20"},
 	} {
-		p := PressureOf(disk.Update(c.disk), memory.Update(c.memory), queue.Update(c.queue))
+		p := Of(disk.Update(c.disk), memory.Update(c.memory), queue.Update(c.queue))
 		if p.Level != c.level {
 			t.Errorf("%+v: got level %s", c, p.Level)
 		}
@@ -61,7 +61,7 @@ func TestWorstResourceDeterminesPressure(t *testing.T) {
 
 func TestPressureAsJSON(t *testing.T) {
 	queue := Meter{Name: "queue", Medium: 10, High: 20}
-	p := PressureOf(queue.Update(12))
+	p := Of(queue.Update(12))
 	text, err := json.Marshal(p)
 	if err != nil {
 		t.Fatal(err)

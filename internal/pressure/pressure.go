@@ -1,4 +1,11 @@
-package resubmit
+// Package pressure defines the back pressure levels, and converts measurements
+// into them. Back pressure slows a member down before it runs out of disk space
+// or memory, or its queue grows without bound. Manual resubmission is the least
+// urgent work, so it's stopped first.
+//
+// Package member/gauge takes the measurements, and packages resubmit and
+// member/queue act on the levels. See resubmit/DESIGN.md for the thresholds.
+package pressure
 
 import (
 	"fmt"
@@ -7,11 +14,6 @@ import (
 
 	"mailraft/internal/mail"
 )
-
-// Back pressure slows a member down before it runs out of disk space or memory,
-// or its queue grows without bound. This file converts measurements into
-// pressure levels. Manual resubmission is the least urgent work, so it's
-// stopped first.
 
 // Level is the severity of back pressure.
 type Level int
@@ -119,8 +121,8 @@ type Pressure struct {
 // of its Pressure to the leader.
 const MaxReportInterval = 5 * time.Second
 
-// PressureOf combines resource readings into a Pressure.
-func PressureOf(rs ...Resource) Pressure {
+// Of combines resource readings into a Pressure.
+func Of(rs ...Resource) Pressure {
 	p := Pressure{Resources: rs}
 	for _, r := range rs {
 		p.Level = max(p.Level, r.Level)
@@ -158,8 +160,8 @@ func (p Pressure) Reason() string {
 	return fmt.Sprintf("%s: %d, %s threshold is %d", r.Name, r.Value, r.Level, limit)
 }
 
-// MemberPressure is the Pressure that a member has recently reported.
-type MemberPressure struct {
+// Member is the Pressure that a member has recently reported.
+type Member struct {
 	ID   mail.MemberID
 	Name string
 	Pressure
@@ -171,7 +173,7 @@ type MemberPressure struct {
 
 // Highest returns the highest level among members, and the reason for it,
 // including the member's name. Ties go to the first member.
-func Highest(members []MemberPressure) (level Level, reason string) {
+func Highest(members []Member) (level Level, reason string) {
 	for _, m := range members {
 		if m.Level > level {
 			level, reason = m.Level, m.Name+": "+m.Reason()
@@ -180,25 +182,25 @@ func Highest(members []MemberPressure) (level Level, reason string) {
 	return level, reason
 }
 
-// hasLongQueue reports whether the queue has reached Medium.
-func (p Pressure) hasLongQueue() bool {
+// HasLongQueue reports whether the queue has reached Medium.
+func (p Pressure) HasLongQueue() bool {
 	return slices.ContainsFunc(p.Resources, func(r Resource) bool { return r.Name == Queue && r.Level >= Medium })
 }
 
 // IsExhausted reports whether the member is so close to running out of disk
 // space or memory that it may have to exit.
-func (p Pressure) IsExhausted() bool { return p.describeExhaustion() != "" }
+func (p Pressure) IsExhausted() bool { return p.DescribeExhaustion() != "" }
 
-// describeExhaustion explains which resource is exhausted, or returns "".
+// DescribeExhaustion explains which resource is exhausted, or returns "".
 //
 // High isn't enough for the disk, because a member refuses new mail at that
 // level in order to keep the remaining space for more important work.
-func (p Pressure) describeExhaustion() string {
+func (p Pressure) DescribeExhaustion() string {
 	for _, r := range p.Resources {
 		switch {
 		case r.Level != High:
 		case r.Name == Memory:
-			return PressureOf(r).Reason()
+			return Of(r).Reason()
 		case r.Name == Disk && r.Value < r.High/2:
 			return fmt.Sprintf("disk: %d bytes free, less than half of space-min", r.Value)
 		}
