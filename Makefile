@@ -36,7 +36,7 @@ check: lint test contracts
 
 ## Check what a rename can silently break: formats, RPCs, templates, doc lookups and test patterns.
 contracts:
-	go -C lab test -vet=off -count=1 ./build ./contracts ./controls ./decide
+	go -C lab test -vet=off -count=1 ./internal/build ./contracts ./controls ./decide
 
 ## Run gofmt, go vet and staticcheck.
 lint:

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"mailraft/lab/bench"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 
 	"github.com/urfave/cli/v2"
 )

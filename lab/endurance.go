@@ -2,7 +2,7 @@ package main
 
 import (
 	"mailraft/lab/bench"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 
 	"github.com/urfave/cli/v2"
 )

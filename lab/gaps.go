@@ -12,8 +12,8 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
-	"mailraft/lab/acks"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/acks"
+	"mailraft/lab/internal/build"
 
 	"github.com/urfave/cli/v2"
 )

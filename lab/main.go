@@ -13,7 +13,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 	"mailraft/member"
 
 	"github.com/urfave/cli/v2"

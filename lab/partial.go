@@ -15,8 +15,8 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"mailraft/lab/build"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/build"
+	"mailraft/lab/internal/shape"
 	"mailraft/lab/torture"
 
 	"github.com/urfave/cli/v2"

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 	"mailraft/lab/powercut"
 
 	"github.com/dustin/go-humanize/english"

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 	"mailraft/lab/soak"
 
 	"github.com/urfave/cli/v2"

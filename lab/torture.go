@@ -12,7 +12,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 	"mailraft/lab/torture"
 
 	"github.com/dustin/go-humanize/english"

@@ -201,7 +201,7 @@ var restrictedModules = []struct {
 	{"github.com/emersion/go-imap", []string{"deliver/inventory", "lab", "admin/admintest", "cmd/mailraft/loopback", "internal/ledger"}, "only one package reads mailboxes by IMAP"},
 	{"github.com/hanwen/go-fuse", []string{"lab/powercut"}, "only a test needs it"},
 	{Module + "/deliver/mailbox", []string{"lab"}, "this LMTP server is only safe for tests"},
-	{"github.com/chromedp", []string{"lab/browser", "lab/e2e"}, "only tests need a browser"},
+	{"github.com/chromedp", []string{"lab/internal/browser", "lab/e2e"}, "only tests need a browser"},
 	{"log", nil, "logging is an hclog.Logger that the caller provides"},
 	{"log/slog", nil, "logging is an hclog.Logger that the caller provides"},
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/aging"
+	"mailraft/lab/internal/aging"
 )
 
 // This file measures what throughput doesn't show: how quickly a cluster

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // This file starts the private Postfix instance that serves as the baseline for

@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // report holds the results of "make bench". Postfix always comes before

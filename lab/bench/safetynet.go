@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/prefill"
+	"mailraft/lab/internal/prefill"
 )
 
 // safetyNet sets up a cluster for the Growth benchmark, with its Safety Net

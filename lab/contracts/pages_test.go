@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestPageLookups replays every call that the lab makes to package page against

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"mailraft/internal/structure"
-	"mailraft/lab/testname"
+	"mailraft/lab/internal/testname"
 )
 
 var (

@@ -12,9 +12,9 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
+	"mailraft/lab/internal/testname"
 	"mailraft/lab/simulation"
-	"mailraft/lab/testname"
 )
 
 var runControls = flag.Bool("controls", false, "run the tests that must fail without their guard, which takes minutes")

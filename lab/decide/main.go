@@ -20,7 +20,7 @@ import (
 	"strings"
 
 	"mailraft/internal/structure"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 func main() {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestConnectedBoundaries connects two clusters using both methods in

@@ -19,7 +19,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 // exe is the path of the mailraft binary under test. TestMain compiles it.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 const threeDays = 72 * time.Hour

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/browser"
+	"mailraft/lab/internal/browser"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"mailraft/internal/ledger"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestContainers follows docs/standalone/containers.md to form a cluster from

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // cyrus is a host running Debian's Cyrus packages. They can't be installed

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestCyrus sets up two Cyrus servers using the files and commands in

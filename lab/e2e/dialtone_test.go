@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 var dialToneUsers = map[string]string{"anna@example.org": "", "bert@example.org": "", "carl@example.org": ""}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 // This file contains the actions for TestPairInOrdinaryUse. Each mailbox's

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 // mailClients runs two real caching mail clients for one user: mbsync for IMAP

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests cover the parts of docs/install/clients.md and docs/install/plugins.md that only

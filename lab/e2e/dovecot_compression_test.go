@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests cover a site that compresses mail. Unless doveadm loads the plugin

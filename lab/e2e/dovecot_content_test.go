@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests replicate messages whose content is awkward for "doveadm fetch",

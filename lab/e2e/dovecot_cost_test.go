@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 
 	"github.com/emersion/go-imap/v2"
 )

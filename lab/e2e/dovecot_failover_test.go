@@ -19,7 +19,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 // TestMailboxServerDiesWithIMAP kills a mailbox server while its replica is

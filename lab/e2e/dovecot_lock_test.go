@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"mailraft/internal/mail"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 	"mailraft/mailhost/doveadm"
 	setup "mailraft/mailhost/dovecot"
 )

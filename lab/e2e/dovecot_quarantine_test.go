@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests make the active server lose mail, then run the admin commands

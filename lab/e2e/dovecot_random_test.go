@@ -19,7 +19,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 var (

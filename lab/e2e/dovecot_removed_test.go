@@ -14,7 +14,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // formerFiles returns the files and directories that removed users left in a

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // bulkySize is the size of the mail that saveBulkyMail stores.

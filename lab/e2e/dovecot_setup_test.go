@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // The Sieve check must only discard a delivery if it's marked as repeated and

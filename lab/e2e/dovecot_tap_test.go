@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 // lmtpTap is an LMTP proxy for a mailbox server that can withhold the replies

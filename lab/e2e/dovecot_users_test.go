@@ -11,7 +11,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 // rule is a user's Sieve script.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests remove all of a mailbox's mail, by accident or on purpose.

@@ -18,7 +18,7 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 // dsnHop simulates the Postfix that receives bounces. It always accepts

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // HAProxy runs in front of two Dovecots, configured as in

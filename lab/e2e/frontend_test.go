@@ -20,7 +20,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // Three kinds of clients send through the frontend while each member in turn is

@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // guide runs the commands from the documentation on simulated hosts. It changes

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // The frontend and HAProxy, configured as in docs/standalone/frontend.md, must

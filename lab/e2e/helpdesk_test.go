@@ -19,8 +19,8 @@ import (
 	"syscall"
 	"testing"
 
-	"mailraft/lab/browser"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/browser"
+	"mailraft/lab/internal/page"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"

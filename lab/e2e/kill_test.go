@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/acks"
-	"mailraft/lab/aging"
+	"mailraft/lab/internal/acks"
+	"mailraft/lab/internal/aging"
 )
 
 // Each member in turn is killed under load and restarted.

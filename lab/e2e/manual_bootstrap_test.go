@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestThreeMembersStartedManually follows docs/standalone/bootstrap.md to start

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // Five mail clients send the same 200 messages to mailraft, which delivers each

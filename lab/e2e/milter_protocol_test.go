@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"mailraft/internal/fixedport"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 	"mailraft/smtpd"
 	"mailraft/smtpd/milter"
 )

@@ -17,7 +17,7 @@ import (
 	"testing"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 	"mailraft/mailhost/doveadm"
 	hostdovecot "mailraft/mailhost/dovecot"
 	hostpostfix "mailraft/mailhost/postfix"

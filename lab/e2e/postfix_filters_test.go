@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // Sites migrating from Postfix keep their mail filters. This file sends the

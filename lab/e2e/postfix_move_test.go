@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // migration runs the commands in docs/standalone/migrate-from-postfix.md

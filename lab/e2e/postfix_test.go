@@ -26,7 +26,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // mailraft delivers through a Postfix that requires STARTTLS and

@@ -17,7 +17,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/fixedport"
-	"mailraft/lab/postfix"
+	"mailraft/lab/internal/postfix"
 )
 
 // providerScript overrides a server's replies. The key is a command, "greeting"

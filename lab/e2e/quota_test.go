@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestFullMailbox runs the commands under "A mailbox is full" in

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // The README's walkthrough must produce the output it shows, where "…" matches

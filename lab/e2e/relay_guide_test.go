@@ -16,8 +16,8 @@ import (
 	"sync"
 	"testing"
 
-	"mailraft/lab/page"
-	"mailraft/lab/provider"
+	"mailraft/lab/internal/page"
+	"mailraft/lab/internal/provider"
 )
 
 // The laptop section of docs/standalone/relay.md must work as written.

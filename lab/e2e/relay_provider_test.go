@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/provider"
+	"mailraft/lab/internal/provider"
 )
 
 // The default route's limits in docs/standalone/relay.md.

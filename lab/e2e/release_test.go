@@ -16,7 +16,7 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
 	"mailraft/internal/program"
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 // lastRelease is the commit of version 0.9.0.

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // This test follows the IMAP and verify sections of docs/standalone/dovecot.md,

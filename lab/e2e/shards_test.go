@@ -22,7 +22,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // With three shards, each member must store a third of the mail, and a replaced

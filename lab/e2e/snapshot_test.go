@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 	"mailraft/store/backup"
 )
 

@@ -20,7 +20,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // Each test in this file simulates an attacker who has stolen credentials,

@@ -14,8 +14,8 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/fsm"
-	"mailraft/lab/build"
-	"mailraft/lab/memberlog"
+	"mailraft/lab/internal/build"
+	"mailraft/lab/internal/memberlog"
 )
 
 // The members are upgraded one at a time under load. The new version keeps

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // The addresses that keepalived moves between the servers.

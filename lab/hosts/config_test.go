@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestPullConfig follows docs/operations/config-sync.md on a mixed Debian 12 and 13 pair.

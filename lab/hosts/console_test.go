@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // startConsole follows docs/operations/console.md to give a helpdesk access to

@@ -5,7 +5,7 @@ package hosts
 import (
 	"strings"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // runCronJob runs the documented cron job on both servers, and checks that its guard needs no privileges.

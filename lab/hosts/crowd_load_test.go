@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 const (

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/mailuser"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/mailuser"
+	"mailraft/lab/internal/page"
 
 	"github.com/emersion/go-imap/v2"
 )

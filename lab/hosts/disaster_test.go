@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestDisastersOnDebian13 follows the runbooks for a bad day on a single site.

@@ -11,7 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // mailboxes follows docs/standalone/dovecot.md and checks the test user anna's mail.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 
 	"github.com/emersion/go-imap/v2"
 )

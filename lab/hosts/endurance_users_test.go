@@ -28,7 +28,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 
 	"mailraft/lab/bench"
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestOneFile follows docs/standalone/bootstrap.md to form a cluster of two

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests check when a server should and shouldn't hand over its users, and

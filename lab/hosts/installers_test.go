@@ -17,8 +17,8 @@ import (
 	"github.com/emersion/go-imap/v2"
 
 	"mailraft/admin/api"
-	"mailraft/lab/mailuser"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/mailuser"
+	"mailraft/lab/internal/page"
 )
 
 // An installer describes one of the setups in docs/install/installers.md. Its

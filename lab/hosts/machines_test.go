@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 // runOnHosts starts n fresh machines and reruns the current test in a child

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests follow docs/install/debian-13.md while mail arrives and users

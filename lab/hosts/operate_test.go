@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // maxCommands limits how many commands docs/standalone/bootstrap.md may take to

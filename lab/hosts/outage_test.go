@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"mailraft/lab/mailuser"
+	"mailraft/lab/internal/mailuser"
 )
 
 // cutPower kills a host instantly. It sends no more packets, so its connections

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // The machines that aren't members, named as in the docs.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 
 	"github.com/rogpeppe/go-internal/diff"
 )

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // oldConfig sets up the Postfix that mailraft replaces.

@@ -20,7 +20,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // These tests follow docs/install/second-server.md on a single site, then make

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // allTurns is long enough for each of three members to get a turn to restart.

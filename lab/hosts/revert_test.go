@@ -15,7 +15,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 func TestRevertOnDebian13(t *testing.T) {

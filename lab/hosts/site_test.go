@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // wantedResults is what testdata/probes.py prints for a working site.

@@ -18,7 +18,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"mailraft/admin/api"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // In these tests, a server fails with many kinds of mail in its Postfix queue.

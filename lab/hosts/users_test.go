@@ -9,7 +9,7 @@ package hosts
 import (
 	"strings"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 const (

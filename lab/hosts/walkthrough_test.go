@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 // TestWalkthroughOnDebian13 follows docs/install/walkthrough.md from one server to a

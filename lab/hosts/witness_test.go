@@ -19,8 +19,8 @@ import (
 	"time"
 
 	"mailraft/internal/ledger"
-	"mailraft/lab/acks"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/acks"
+	"mailraft/lab/internal/page"
 )
 
 // The maximum recovery times after a power failure that the docs promise.

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/page"
 )
 
 const chart = "../../deploy/helm"

@@ -21,8 +21,8 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/build"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/build"
+	"mailraft/lab/internal/page"
 )
 
 // A release is one scenario's handle on the installed chart. Whatever later

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
-	"mailraft/lab/build"
-	"mailraft/lab/page"
+	"mailraft/lab/internal/build"
+	"mailraft/lab/internal/page"
 
 	"github.com/emersion/go-smtp"
 )

@@ -20,7 +20,7 @@ import (
 	"slices"
 	"strings"
 
-	"mailraft/lab/build"
+	"mailraft/lab/internal/build"
 )
 
 func main() {

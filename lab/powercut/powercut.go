@@ -16,9 +16,9 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
-	"mailraft/lab/memberlog"
-	"mailraft/lab/refusals"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/memberlog"
+	"mailraft/lab/internal/refusals"
+	"mailraft/lab/internal/shape"
 )
 
 // Killing a process doesn't reveal whether it synced its data, because unsynced

@@ -20,7 +20,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 	"mailraft/member/datadir"
 	"mailraft/member/peering"
 )

@@ -11,7 +11,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // These tests put a database's two copies on the same hosts as two members, and

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"mailraft/internal/mail"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 	"mailraft/member/config"
 
 	"github.com/hashicorp/raft"

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // These tests start hosts with empty disks and the same configuration, and

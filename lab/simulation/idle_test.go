@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // inIdleWorld runs test on three members that have been idle for 30 seconds.

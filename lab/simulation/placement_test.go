@@ -8,7 +8,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/internal/mail"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // runScripted runs a scripted test in a new cluster. Random fault storms never

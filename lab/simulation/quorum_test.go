@@ -8,7 +8,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // quorumChanges are membership changes that concern the running member m. Each

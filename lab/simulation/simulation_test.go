@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 
 	"github.com/hashicorp/go-hclog"
 )

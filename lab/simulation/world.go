@@ -17,7 +17,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"

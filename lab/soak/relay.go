@@ -25,8 +25,8 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/fixedport"
 	"mailraft/internal/program"
-	"mailraft/lab/memberlog"
-	"mailraft/lab/provider"
+	"mailraft/lab/internal/memberlog"
+	"mailraft/lab/internal/provider"
 )
 
 const (

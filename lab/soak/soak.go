@@ -19,7 +19,7 @@ import (
 
 	"mailraft/internal/await"
 	"mailraft/internal/ledger"
-	"mailraft/lab/provider"
+	"mailraft/lab/internal/provider"
 )
 
 // The load is ten messages a second, of 12 KB on average. The allowances in

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"mailraft/internal/ledger"
-	"mailraft/lab/build"
-	"mailraft/lab/provider"
+	"mailraft/lab/internal/build"
+	"mailraft/lab/internal/provider"
 )
 
 // A provider that drops accepted mail looks the same as a relay that loses it.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/memberlog"
+	"mailraft/lab/internal/memberlog"
 )
 
 // damageDisk kills a member and wipes or corrupts its disk. A wiped member is

@@ -11,7 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
-	"mailraft/lab/memberlog"
+	"mailraft/lab/internal/memberlog"
 )
 
 // This file applies the faults chosen by plan.go to real processes, networks

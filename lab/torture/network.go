@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // The tests run in Linux namespaces so that they can partition the network and

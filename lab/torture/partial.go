@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 	"mailraft/member/config"
 )
 

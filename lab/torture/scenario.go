@@ -10,7 +10,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/ledger"
-	"mailraft/lab/memberlog"
+	"mailraft/lab/internal/memberlog"
 )
 
 // This file tests whether mail keeps flowing during a partial failure. Run

@@ -16,8 +16,8 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/fixedport"
 	"mailraft/internal/ledger"
-	"mailraft/lab/refusals"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/refusals"
+	"mailraft/lab/internal/shape"
 )
 
 // This file drives a run. It starts the cluster, mailbox servers and SMTP

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // This file decides whether a scenario passed. It's a black-box check that uses

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
-	"mailraft/lab/shape"
+	"mailraft/lab/internal/shape"
 )
 
 // observeFlow returns a three-minute observation in which all members accept
