@@ -15,8 +15,6 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/await"
 	"mailraft/internal/phrase"
-	"mailraft/mailhost/install"
-	"mailraft/mailhost/postfix"
 	"mailraft/member/boundary"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
@@ -42,12 +40,21 @@ func setupFlags() []cli.Flag {
 	}
 }
 
+// memberOptions describes a new member. Empty fields default to the values in
+// its configuration file. A missing address or hostname is detected.
+type memberOptions struct {
+	Address, Hostname, SMTPListen string
+
+	Peer, Token string   // members to join through, separated by commas, and the token; empty for a new cluster
+	Parameters  []string // NAME=VALUE parameters for a new cluster
+}
+
 // setup holds the state for turning this host into a member of a new or
 // existing cluster. Callers run prepareConfig, then ensureMember, and then
 // startService if useSystemd is set.
 type setup struct {
 	*session
-	install.MemberOptions
+	memberOptions
 	cfg        config.Config
 	id         *datadir.Identity // nil until the member exists
 	useSystemd bool              // the member runs under systemd, and we're root
@@ -64,8 +71,8 @@ type setup struct {
 }
 
 func newSetup(s *session) *setup {
-	o := install.MemberOptions{Address: s.String("address"), Hostname: s.String("hostname"), SMTPListen: s.String("smtp-listen")}
-	return &setup{session: s, MemberOptions: o}
+	o := memberOptions{Address: s.String("address"), Hostname: s.String("hostname"), SMTPListen: s.String("smtp-listen")}
+	return &setup{session: s, memberOptions: o}
 }
 
 // setupResult is the JSON output of "boundary init" and "boundary join".
@@ -203,7 +210,7 @@ func (s *setup) portConflictError(addr string) error {
 	// If Postfix were stopped, mail submitted locally by cron and Sieve would
 	// stay in its queue forever. Suggest closing just its network listeners.
 	if name == "postfix" {
-		stopAdvice = postfix.FreePortsCommand
+		stopAdvice = phrase.FreePostfixPorts
 	} else if isUnit {
 		stopAdvice = phrase.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
 	}

@@ -1,8 +1,11 @@
 package main
 
 import (
+	"os"
+	"os/signal"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/urfave/cli/v2"
 )
@@ -58,4 +61,15 @@ func requireLinux(group *cli.Command, goos string) *cli.Command {
 		}
 	}
 	return group
+}
+
+// surviveHangup wraps action so that a dropped SSH session can't kill it halfway
+// and leave a service stopped. A session with a terminal sends SIGHUP. Without
+// one, the next write raises SIGPIPE.
+func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
+	return func(c *cli.Context) error {
+		signal.Ignore(syscall.SIGHUP)
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // not Ignore, which child processes would inherit
+		return action(c)
+	}
 }

@@ -9,8 +9,6 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/mailhost/hostconfig"
-	"mailraft/mailhost/install"
 
 	"github.com/urfave/cli/v2"
 )
@@ -77,25 +75,23 @@ var exitCodeForHTTP = map[int]int{
 func exitCode(err error) int {
 	var explicit exit // not cli.ExitCoder, which would also match a failed child process
 	var problem *api.Problem
+	hostCode := hostExitCode(err)
+
 	switch {
 	case err == nil:
 		return 0
 	case errors.As(err, &explicit):
 		return explicit.code
-	case errors.As(err, new(install.ConfigError)), errors.Is(err, hostconfig.ErrNotConnected):
-		return exitConfig
-	case errors.As(err, new(install.UsageError)):
-		return exitUsage
+	case hostCode != 0:
+		return hostCode
 	case strings.HasPrefix(err.Error(), "Required flag"): // package cli doesn't export a type for this error
 		return exitUsage
 	case errors.As(err, &problem):
 		return cmp.Or(exitCodeForHTTP[problem.Status], exitFailed)
 	case errors.Is(err, fs.ErrPermission):
 		return exitNotAllowed
-	case errors.Is(err, api.ErrUnreachable), errors.Is(err, hostconfig.ErrMemberDown):
+	case errors.Is(err, api.ErrUnreachable):
 		return exitUnreachable
-	case errors.Is(err, hostconfig.ErrNoQuorum):
-		return exitNoQuorum
 	default:
 		return exitFailed
 	}

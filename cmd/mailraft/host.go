@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"errors"
 	"io"
+	"io/fs"
 	"os"
 	"os/signal"
 	"strings"
@@ -258,14 +260,22 @@ func installerActionWithAddress(run func(context.Context, install.Options, strin
 	return surviveHangup(connectedAction(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
 }
 
-// surviveHangup wraps action so that a dropped SSH session can't kill it halfway
-// and leave a service stopped. A session with a terminal sends SIGHUP. Without
-// one, the next write raises SIGPIPE.
-func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
-	return func(c *cli.Context) error {
-		signal.Ignore(syscall.SIGHUP)
-		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // not Ignore, which child processes would inherit
-		return action(c)
+// hostExitCode returns the exit code for an error from the packages under
+// mailhost, or 0 if [exitCode]'s general rules apply.
+func hostExitCode(err error) int {
+	switch {
+	case errors.As(err, new(install.ConfigError)), errors.Is(err, hostconfig.ErrNotConnected):
+		return exitConfig
+	case errors.As(err, new(install.UsageError)):
+		return exitUsage
+	case errors.Is(err, fs.ErrPermission): // the member may be up, even though we can't connect
+		return 0
+	case errors.Is(err, hostconfig.ErrMemberDown):
+		return exitUnreachable
+	case errors.Is(err, hostconfig.ErrNoQuorum):
+		return exitNoQuorum
+	default:
+		return 0
 	}
 }
 
@@ -308,7 +318,7 @@ func (s *session) readHostOptions() install.Options {
 // the next steps, since the installer has its own.
 func (s *session) createHostMember(o install.MemberOptions) (err error) {
 	sessionCopy := *s // a copy, because setup replaces the session's API client
-	member := &setup{session: &sessionCopy, MemberOptions: o, isForInstaller: true}
+	member := &setup{session: &sessionCopy, memberOptions: memberOptions(o), isForInstaller: true}
 	member.loadToken = func() (string, error) { return o.Token, nil }
 	if o.Peer == "" {
 		_, err = member.createBoundary(config.DefaultClusterName)

@@ -4,6 +4,10 @@ package phrase
 
 import "strings"
 
+// FreePostfixPorts is a shell command that disables Postfix's network
+// listeners. Postfix will still send mail submitted by local programs.
+const FreePostfixPorts = "postconf -e master_service_disable=inet && systemctl restart postfix"
+
 // ShellCommand returns a command line that an administrator can safely paste
 // into a shell. start is trusted text, such as "mailraft queue resume", and is
 // included as is. Each word is quoted if necessary to keep it a single

@@ -250,6 +250,22 @@ func TestImports(t *testing.T) {
 	}
 }
 
+// Only the "host" and "dovecot" commands may use mailhost, so that the other
+// commands can be read and changed without it.
+func TestOnlyHostCommandsImportMailhost(t *testing.T) {
+	for _, f := range ReadTree(t) {
+		isHostCommand := strings.HasPrefix(f.Path, "cmd/mailraft/host") || strings.HasPrefix(f.Path, "cmd/mailraft/dovecot")
+		if !IsWithin(f.Dir, "cmd/mailraft") || isHostCommand {
+			continue
+		}
+		for _, imp := range f.Imports {
+			if IsWithin(imp, Module+"/mailhost") {
+				t.Errorf("%s imports %s, which is for host*.go and dovecot*.go", f.Path, imp)
+			}
+		}
+	}
+}
+
 // The state machine must reach the same state on every member and on every
 // replay, so these packages can't use the clock, randomness or the environment.
 var (

@@ -50,7 +50,7 @@ const minSecretLen = 16
 
 var errStoppedPostfix = errors.New("redirects and vacation replies would never be sent: Dovecot uses Postfix's sendmail, but Postfix " +
 	"is not running; start Postfix or set submission_host in Dovecot; " +
-	"to run Postfix without network listeners: " + postfix.FreePortsCommand)
+	"to run Postfix without network listeners: " + phrase.FreePostfixPorts)
 
 // Values for --confirm.
 const (

@@ -75,10 +75,6 @@ func IsRunning(ctx context.Context) bool {
 // [Routes.Connect] adds and [Disconnect] removes.
 func HasTransport(ctx context.Context) bool { return hasService(ctx, "mailraft/unix") }
 
-// FreePortsCommand is a shell command that disables Postfix's network
-// listeners. Postfix will still send mail submitted by local programs.
-const FreePortsCommand = "postconf -e master_service_disable=inet && systemctl restart postfix"
-
 // SwallowsMail reports whether the sendmail program at the given path belongs
 // to a stopped Postfix, in which case it accepts mail but doesn't send it.
 func SwallowsMail(ctx context.Context, sendmail string) bool {
