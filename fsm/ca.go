@@ -89,7 +89,7 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 	members := slices.Collect(t.Members())
 	for _, m := range members {
-		if m.RetiredAt == 0 && secrets[m.Key] == nil {
+		if !m.IsRetired() && secrets[m.Key] == nil {
 			return command.Reject(450, "4.3.2", "%s has just joined; try again", m.Name)
 		}
 	}

@@ -201,7 +201,7 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 		for _, f := range []struct {
 			word string
 			set  bool
-		}{{"draining", m.Draining}, {"leaving", m.Leaving}, {"drained=" + clock(m.DrainedAt), m.DrainedAt != 0}, {"retired=" + clock(m.RetiredAt), m.RetiredAt != 0},
+		}{{"draining", m.Draining}, {"leaving", m.Leaving}, {"drained=" + clock(m.DrainedAt), m.DrainedAt != 0}, {"retired=" + clock(m.RetiredAt), m.IsRetired()},
 			{fmt.Sprintf("left=%d", m.Remaining), m.Remaining != 0}, {"witness", m.Witness}, {"lingering", m.Lingering},
 			{fmt.Sprintf("shard=%d", m.Shard.Number()), m.Shard != tables.FirstShard}} {
 			if f.set {

@@ -143,7 +143,7 @@ func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.
 			continue
 		}
 
-		addIf(was.Up && !m.Up && m.RetiredAt == 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
+		addIf(was.Up && !m.Up && !m.IsRetired(), tables.BoundaryEvent{Kind: tables.BoundaryMemberDown})
 		addIf(!was.Up && m.Up, tables.BoundaryEvent{Kind: tables.BoundaryMemberUp})
 		addIf(was.Addr != "" && was.Addr != m.Addr, tables.BoundaryEvent{
 			Kind: tables.BoundaryMemberAddress,
@@ -156,7 +156,7 @@ func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.
 		addIf(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 
 		addIf(was.DrainedAt == 0 && m.DrainedAt != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
-		if was.RetiredAt == 0 && m.RetiredAt != 0 {
+		if !was.IsRetired() && m.IsRetired() {
 			// The event's action is how the member left: "removed", "replaced"
 			// or "lost".
 			former, _ := t.FormerMember(m.ID)

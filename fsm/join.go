@@ -131,7 +131,7 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 		tokenExists = true
 	}
 	old, memberExists := t.Member(c.Member.ID)
-	notStarted := old.Starts == 0 && old.RetiredAt == 0
+	notStarted := old.Starts == 0 && !old.IsRetired()
 	isRetry := memberExists && old.Name == c.Member.Name && notStarted
 	isExactRetry := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
 	isUsable := tokenExists && (token.UsesLeft >= 1 || isExactRetry)
@@ -253,7 +253,7 @@ func checkName(t *tables.Tx, m tables.Member, token tables.Token) command.Result
 // out, including replaces, the member that m is replacing (zero if none).
 func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Result {
 	for other := range t.Members() {
-		stays := other.ID != replaces && other.RetiredAt == 0 && !other.Leaving
+		stays := other.ID != replaces && !other.IsRetired() && !other.Leaving
 		hasAddr := m.Addr != "" && other.Addr == m.Addr
 		if stays && hasAddr && other.ID != m.ID {
 			return command.Reject(550, "5.5.0",
@@ -269,7 +269,7 @@ func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Re
 // reassigned.
 func retireReplaced(t *tables.Tx, m tables.Member, token tables.Token) command.Result {
 	old, ok := t.Member(token.Replace)
-	if !ok || old.RetiredAt != 0 {
+	if !ok || old.IsRetired() {
 		return command.Reject(535, "5.7.8",
 			"this token is for a member that has already been replaced or removed; create another with: %s",
 			phrase.ShellCommand("mailraft boundary token --replace", m.Name))

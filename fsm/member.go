@@ -26,7 +26,7 @@ import (
 func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 	m, ok := t.Member(c.Member)
 	switch {
-	case !ok || m.RetiredAt != 0:
+	case !ok || m.IsRetired():
 		return command.MemberNotFound(c.Member)
 	case c.Addr == "" && c.Settings == nil:
 		return command.Reject(501, "5.5.4", "member address is required")
@@ -52,7 +52,7 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 // changeCA.
 func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 	m, ok := t.Member(c.Member)
-	if !ok || m.RetiredAt != 0 {
+	if !ok || m.IsRetired() {
 		return command.MemberNotFound(c.Member)
 	}
 	signing, trusted := cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
@@ -154,7 +154,7 @@ func checkQuorumWithout(t *tables.Tx, m tables.Member, skipDrain bool) command.R
 	}
 	upAfter, votersAfter := 0, len(b.Voters)-1
 	for _, id := range b.Voters {
-		if v, _ := t.Member(id); id != m.ID && v.Up && v.RetiredAt == 0 && !v.Leaving {
+		if v, _ := t.Member(id); id != m.ID && v.Up && !v.IsRetired() && !v.Leaving {
 			upAfter++
 		}
 	}

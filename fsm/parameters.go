@@ -88,7 +88,7 @@ func checkShadowPreference(t *tables.Tx, preference string) error {
 	sites := map[string]int{}
 	members := 0
 	for m := range t.Members() {
-		if m.RetiredAt == 0 {
+		if !m.IsRetired() {
 			sites[m.Site]++
 			members++
 		}

@@ -290,7 +290,7 @@ func (w *world) requests() {
 		v.Close()
 		for _, m := range members {
 			for range 3 {
-				if m.RetiredAt != 0 {
+				if m.IsRetired() {
 					w.do(command.KindMemberDown, command.MemberChange{Member: m.ID})
 					w.do(command.KindTakeover, command.MemberChange{Member: m.ID, Rows: 200})
 				}
@@ -507,7 +507,7 @@ func (w *world) changeMembers(kind command.Kind, body any) command.Result {
 		t, release := w.f.Preview(slices.Values(logs))
 		defer release()
 		s := t.Settings()
-		votes := func(m tables.Member) bool { return s.IsVoter(m.ID) && m.Up && m.RetiredAt == 0 }
+		votes := func(m tables.Member) bool { return s.IsVoter(m.ID) && m.Up && !m.IsRetired() }
 		return tables.Count(s.Members, votes) > len(s.Boundary.Voters)/2
 	}
 
@@ -525,7 +525,7 @@ func (w *world) changeMembers(kind command.Kind, body any) command.Result {
 func (w *world) generation() {
 	if w.chance(3) {
 		self := w.member()
-		if m, ok := w.memberRow(self); ok && m.RetiredAt == 0 {
+		if m, ok := w.memberRow(self); ok && !m.IsRetired() {
 			w.voters([]mail.MemberID{self}, nil)
 		}
 		w.do(command.KindRecover, command.Recover{Survivor: self, Generation: uint64(1 + w.rng.IntN(4))})
@@ -564,7 +564,7 @@ func (w *world) settleVoters() int {
 	var voters, learners []mail.MemberID
 	for m := range v.Members() {
 		switch {
-		case m.RetiredAt != 0:
+		case m.IsRetired():
 		case w.chance(10):
 			learners = append(learners, m.ID)
 		default:

@@ -23,7 +23,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	b, _ := t.Boundary()
 	self, ok := t.Member(c.Survivor)
 	switch {
-	case !ok || self.RetiredAt != 0:
+	case !ok || self.IsRetired():
 		return command.MemberNotFound(c.Survivor)
 	case c.Generation != b.Generation+1:
 		return command.Reject(550, "5.5.0", "generation %d does not follow %d", c.Generation, b.Generation)
@@ -58,7 +58,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 
 func retireLost(t *tables.Tx, survivor mail.MemberID, by, reason string) {
 	for _, m := range slices.Collect(t.Members()) {
-		if m.ID != survivor && m.RetiredAt == 0 {
+		if m.ID != survivor && !m.IsRetired() {
 			retireMember(t, m, tables.FormerMember{Cause: tables.CauseLost, By: by, Reason: reason})
 		}
 	}

@@ -561,7 +561,7 @@ func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 	if _, err := boundary.Join(h.ctx, c, h.configs[0].Cluster.Listen, token); err == nil || !strings.Contains(err.Error(), "already belongs to a member") {
 		t.Errorf("join: %v", err)
 	}
-	if m := h.members[0].fsm.Settings().Member(h.members[0].id.ID); m == nil || m.RetiredAt != 0 {
+	if m := h.members[0].fsm.Settings().Member(h.members[0].id.ID); m == nil || m.IsRetired() {
 		t.Errorf("the member was replaced: %+v", m)
 	}
 }

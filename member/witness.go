@@ -118,7 +118,7 @@ func (l memberListener) Accept() (net.Conn, error) {
 		client, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 		matchesClient := func(m tables.Member) bool {
 			host, _, _ := net.SplitHostPort(m.Addr)
-			return host == client && m.RetiredAt == 0
+			return host == client && !m.IsRetired()
 		}
 		if slices.ContainsFunc(l.listMembers(), matchesClient) {
 			return conn, nil

@@ -64,7 +64,7 @@ func (p pass) isAheadOfMembers(beats cluster.Heartbeats, now time.Duration) bool
 // reason to wait for the usual timeout.
 func (d *duties) declareRetiredDown(ctx context.Context) error {
 	for _, m := range d.members() {
-		retiredButUp := m.RetiredAt != 0 && m.Up
+		retiredButUp := m.IsRetired() && m.Up
 		if !retiredButUp || !d.node.BlockLeases(m.ID) {
 			continue
 		}
@@ -92,7 +92,7 @@ func (d *duties) declareRetiredDown(ctx context.Context) error {
 func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
 		// Draining stays set after a drain finishes.
-		drainUnfinished := m.Draining && m.DrainedAt == 0 && m.RetiredAt == 0
+		drainUnfinished := m.Draining && m.DrainedAt == 0 && !m.IsRetired()
 		inTakeover := !m.Up && m.Phase != tables.PhaseDone
 		draining := drainUnfinished && !inTakeover && !m.CanAccept() // a pass can't complete the drain of a lingering member
 		if !draining && m.Phase != tables.PhaseHolders {
@@ -130,7 +130,7 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 // over, this one remains the leader.
 func (d *duties) yieldLeadership(context.Context) error {
 	mustYield := slices.ContainsFunc(d.members(), func(m tables.Member) bool {
-		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.RetiredAt != 0)
+		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.IsRetired())
 	})
 	if !mustYield {
 		return nil

@@ -25,7 +25,7 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 	beats := d.node.Heartbeats()
 	supported := d.node.SupportedFormat()
 	for _, m := range d.members() {
-		if m.RetiredAt != 0 {
+		if m.IsRetired() {
 			continue
 		}
 		beat, hasReported := beats[m.ID]

@@ -101,7 +101,7 @@ func (d *duties) takeOver(ctx context.Context) error {
 func (d *duties) readmit(ctx context.Context) error {
 	now := d.node.SinceBoot()
 	for _, m := range d.members() {
-		if m.Up || m.Phase != tables.PhaseDone || m.RetiredAt != 0 {
+		if m.Up || m.Phase != tables.PhaseDone || m.IsRetired() {
 			continue
 		}
 

@@ -135,7 +135,7 @@ func (d *duties) protect(ctx context.Context) error {
 	now := d.node.SinceBoot()
 	v := d.state.View()
 	isDue := now >= d.protectAfter && v.NeedsProtection()
-	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.RetiredAt == 0 }) == 1
+	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return !m.IsRetired() }) == 1
 	mayHelp := isDue && (!isAlone || d.scanForRisk(v))
 	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {

@@ -100,7 +100,7 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 
 // mustLeave reports whether a member should be dropped from the Raft configuration.
 func mustLeave(m tables.Member) bool {
-	return m.RetiredAt != 0 || m.Leaving && m.DrainedAt != 0
+	return m.IsRetired() || m.Leaving && m.DrainedAt != 0
 }
 
 // reconcileMember makes the next membership change that m needs, and reports
@@ -186,7 +186,7 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
 	after := *v.Settings()
-	if leaving.RetiredAt != 0 || !after.IsVoter(leaving.ID) {
+	if leaving.IsRetired() || !after.IsVoter(leaving.ID) {
 		return true
 	}
 	key := departure{member: leaving.ID, drained: leaving.DrainedAt, since: leaving.Since}
@@ -201,7 +201,7 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 // hasQuorum reports whether the cluster would keep working with these voters.
 func (d *duties) hasQuorum(voters []mail.MemberID) bool {
 	return d.node.ConfirmQuorum(voters, func(id mail.MemberID) bool {
-		return !slices.ContainsFunc(d.members(), func(m tables.Member) bool { return m.ID == id && m.RetiredAt == 0 })
+		return !slices.ContainsFunc(d.members(), func(m tables.Member) bool { return m.ID == id && !m.IsRetired() })
 	})
 }
 
@@ -226,7 +226,7 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartb
 	}
 	for _, shard := range s.Shards() {
 		voters := slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
-			return !m.InShard(shard) || !s.IsVoter(m.ID) || m.RetiredAt != 0
+			return !m.InShard(shard) || !s.IsVoter(m.ID) || m.IsRetired()
 		})
 		isSafe := tables.Count(voters, isComplete) >= min(s.HoldersNeeded(shard), len(voters))
 		if leaving.InShard(shard) && tables.Count(voters, func(m tables.Member) bool { return m.Draining }) == len(voters) {

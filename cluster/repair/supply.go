@@ -38,7 +38,7 @@ func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 		// and hasn't been removed is known to have it.
 		if !placement.MustBeStoredBy(&self) {
 			m, _ := v.Message(id)
-			canSend := func(other tables.Member) bool { return other.Up && other.RetiredAt == 0 && other.HasContent(m) }
+			canSend := func(other tables.Member) bool { return other.Up && !other.IsRetired() && other.HasContent(m) }
 			isPresent = slices.ContainsFunc(s.Members, canSend)
 		}
 		if !isPresent {

@@ -42,7 +42,7 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 	reporter := t.ServerOf(d.Name, c.Name).Member
 	for _, m := range t.Settings().Members {
 		isOnHost := m.ID == reporter || strings.EqualFold(trimPort(m.Addr), host)
-		if isOnHost && m.RetiredAt == 0 {
+		if isOnHost && !m.IsRetired() {
 			return &m
 		}
 	}

@@ -40,7 +40,7 @@ func Drain(t *tables.Tx, c command.Drain) command.Result {
 	switch {
 	case !ok:
 		return command.MemberNotFound(c.Member)
-	case m.RetiredAt != 0:
+	case m.IsRetired():
 		return command.Reject(550, "5.5.0", "%s was removed", m.Name)
 	case c.EndsLinger && !m.Lingering, !c.EndsLinger && m.Draining == shouldDrain:
 		return command.Result{}
@@ -114,7 +114,7 @@ func isMaintenanceDrain(m *tables.Member) bool { return m.MaintenanceIndex != 0 
 
 // isStaying reports whether m is neither removed nor draining. Unlike
 // InService, it's also true for a member that's down.
-func isStaying(m *tables.Member) bool { return m.RetiredAt == 0 && !m.Draining }
+func isStaying(m *tables.Member) bool { return !m.IsRetired() && !m.Draining }
 
 // StopDrain cancels m's drain and any pending removal. The caller must save m.
 func StopDrain(m *tables.Member) {
@@ -284,7 +284,7 @@ func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) 
 // members are then its only backup, so if they left, it would be on a single
 // disk.
 func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
-	if msg.Shadow != 0 || m.RetiredAt != 0 {
+	if msg.Shadow != 0 || m.IsRetired() {
 		return false
 	}
 	if !m.InShard(msg.Shard) || !m.HasContent(msg) {
@@ -292,7 +292,7 @@ func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) b
 	}
 
 	keepsItInShard := func(other tables.Member) bool {
-		inShard := other.InShard(msg.Shard) && other.RetiredAt == 0
+		inShard := other.InShard(msg.Shard) && !other.IsRetired()
 		keepsIt := !other.Draining || other.ID == msg.Primary
 		return inShard && keepsIt
 	}

@@ -74,7 +74,7 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, leaving *tables.Member) {
 		return
 	}
 
-	if leaving.RetiredAt != 0 && msg.LostPrimary == 0 {
+	if leaving.IsRetired() && msg.LostPrimary == 0 {
 		// The old primary server was removed without handing the message over,
 		// so its Primary Safety Net was lost. Remember which member that was. A
 		// later resubmission is then reported as coming from a shadow server on
@@ -115,6 +115,6 @@ func shouldBeSoleHolder(t *tables.Tx, msg *tables.Message, keeper mail.MemberID,
 		// The keeper is a stand-in, so only rely on it if the other holder has
 		// already been removed. Otherwise a whole shard could be drained and
 		// removed, leaving its mail on the stand-in's disk alone.
-		return leaving.RetiredAt != 0
+		return leaving.IsRetired()
 	}
 }

@@ -62,7 +62,7 @@ func ContentLost(t *tables.Tx, c command.ContentLost) command.Result {
 // that belongs to another shard. If a message needs a primary server, a later
 // Protect command will assign one (see protect.go).
 func recordContentFound(t *tables.Tx, c command.ContentLost) command.Result {
-	if m, ok := t.Member(c.FoundOn); !ok || m.RetiredAt != 0 {
+	if m, ok := t.Member(c.FoundOn); !ok || m.IsRetired() {
 		return command.MemberNotFound(c.FoundOn)
 	}
 	return editMessages(t, c.IDs, func(e *tables.Edit) bool {

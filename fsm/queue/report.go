@@ -211,7 +211,7 @@ func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Rep
 	// failed message, it would never be bounced and the drain would never
 	// finish.
 	maySubmitDSN := func(m *tables.Member) bool {
-		isRunning := m.Up && m.RetiredAt == 0
+		isRunning := m.Up && !m.IsRetired()
 		return isRunning && m.DrainedAt == 0 && !m.Witness
 	}
 	return admitSubmission(t, s, maySubmitDSN)

@@ -57,7 +57,7 @@ func MemberUp(t *tables.Tx, c command.MemberChange) command.Result {
 	switch {
 	case !ok:
 		return command.MemberNotFound(c.Member)
-	case m.RetiredAt != 0:
+	case m.IsRetired():
 		return command.Reject(550, "5.5.0", "%s is a former member", m.Name)
 	case m.Phase != tables.PhaseDone:
 		return command.Reject(450, "4.3.2", "the member's messages are still being taken over")
@@ -79,7 +79,7 @@ func Takeover(t *tables.Tx, c command.MemberChange) (result command.Result) {
 	m, ok := t.Member(c.Member)
 	// Draining stays set after a drain is complete, so check DrainedAt, the
 	// completion time, too.
-	isDraining := m.Draining && m.DrainedAt == 0 && m.RetiredAt == 0
+	isDraining := m.Draining && m.DrainedAt == 0 && !m.IsRetired()
 	switch {
 	case !ok:
 		return command.Result{}
@@ -138,7 +138,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
 		switch {
 		case movesPrimaries:
 			m.Phase = tables.PhaseShadows
-		case m.RetiredAt != 0:
+		case m.IsRetired():
 			m.Phase = tables.PhaseHolders
 		default:
 			m.Phase = tables.PhaseDone
@@ -183,7 +183,7 @@ func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed 
 	// primary server could never leave. In that case, we let any member take
 	// the message and wait for the content to turn up.
 	primary, _ := t.Member(from)
-	isPrimaryLeaving := primary.Draining || primary.RetiredAt != 0
+	isPrimaryLeaving := primary.Draining || primary.IsRetired()
 	needsNoContent := isPrimaryLeaving && t.IsContentMissing(m)
 	qualifies := func(mb tables.Member) bool {
 		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
@@ -214,7 +214,7 @@ func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed 
 
 	// As a last resort, use a draining shadow server, but only if the primary
 	// server is down. One that's still up can deliver the message itself.
-	isShadowRunning := shadow.Up && shadow.RetiredAt == 0
+	isShadowRunning := shadow.Up && !shadow.IsRetired()
 	if shadowQualifies && isShadowRunning && !primary.Up {
 		return shadow.ID
 	}
@@ -233,7 +233,7 @@ func DeleteIfRetired(t *tables.Tx, m tables.Member) {
 	// Once a retired member is down, it only reaches PhaseDone through
 	// PhaseHolders, which ends when no message depends on it.
 	isTakenOver := !m.Up && m.Phase == tables.PhaseDone
-	if m.RetiredAt != 0 && isTakenOver {
+	if m.IsRetired() && isTakenOver {
 		t.DeleteMember(m.ID)
 	}
 }

@@ -293,7 +293,7 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.HasContent(old) })
 	s := t.Settings()
 	for i := range s.Members {
-		if m := &s.Members[i]; m.RetiredAt == 0 && m.HasContent(old) {
+		if m := &s.Members[i]; !m.IsRetired() && m.HasContent(old) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}

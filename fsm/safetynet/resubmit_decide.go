@@ -226,7 +226,7 @@ func (s source) mustWait() bool { return s.state == waitsForPrimary || s.state =
 func (d *decider) chooseSource(m *tables.Message) source {
 	s := d.Settings()
 	primary := s.Member(m.Primary)
-	isRemoved := primary == nil || primary.RetiredAt != 0
+	isRemoved := primary == nil || primary.IsRetired()
 
 	switch {
 	case isRemoved || m.LostPrimary != 0:
@@ -292,7 +292,7 @@ func (d *decider) selectSender(m *tables.Message, preferred ...mail.MemberID) ma
 	var candidates, lastResort []mail.MemberID
 	for i := range s.Members {
 		switch mb := &s.Members[i]; {
-		case !mb.Up || mb.RetiredAt != 0:
+		case !mb.Up || mb.IsRetired():
 		case mb.Witness: // witnesses never deliver mail
 		case mb.IsFullyDrained(): // has handed over all its mail, and could be removed at any time
 		case !mb.HasContent(m):
@@ -326,7 +326,7 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 	if !m.Lost() {
 		for i := range s.Members {
 			switch mb := &s.Members[i]; {
-			case mb.RetiredAt != 0 || !mb.MustStore(m):
+			case mb.IsRetired() || !mb.MustStore(m):
 			case !mb.Up && mb.HasContent(m) && downWithContent == 0:
 				downWithContent = mb.ID
 			case !mb.Up && down == 0:

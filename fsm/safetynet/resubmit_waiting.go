@@ -49,7 +49,7 @@ func isWaitOver(t tables.Tables, r *tables.Request, w tables.RequestWait, now ma
 
 	s := t.Settings()
 	switch m := s.Member(w.Member); {
-	case m == nil || m.RetiredAt != 0: // removed, and won't come back
+	case m == nil || m.IsRetired(): // removed, and won't come back
 		return true
 	case m.Up:
 		return true
@@ -110,7 +110,7 @@ func firstWaiting(t tables.Tables, r *tables.Request, w tables.RequestWait) (*ta
 // witnesses. A witness can't send the message, but it isn't lost either. The
 // other members will fetch it, which may take hours over a slow link.
 func isOnlyOnWitness(s *tables.Settings, m *tables.Message) bool {
-	hasContent := func(mb tables.Member) bool { return mb.Up && mb.RetiredAt == 0 && mb.HasContent(m) }
+	hasContent := func(mb tables.Member) bool { return mb.Up && !mb.IsRetired() && mb.HasContent(m) }
 	nonWitnessHasContent := func(mb tables.Member) bool { return hasContent(mb) && !mb.Witness }
 	return slices.ContainsFunc(s.Members, hasContent) && !slices.ContainsFunc(s.Members, nonWitnessHasContent)
 }

@@ -37,7 +37,7 @@ func (r *CARotation) NextStep() ops.Op {
 // enrolled again.
 func (t Tables) MemberBehindCA(op ops.Op, pin string) (name string, ok bool) {
 	for m := range t.Members() {
-		if m.RetiredAt == 0 && m.BehindCA(op, pin) {
+		if !m.IsRetired() && m.BehindCA(op, pin) {
 			return m.Name, true
 		}
 	}

@@ -101,9 +101,12 @@ type Member struct {
 	Lingering bool `cbor:"45,keyasint,omitempty"`
 }
 
+// IsRetired reports whether the member has been removed or replaced.
+func (m *Member) IsRetired() bool { return m.RetiredAt != 0 }
+
 // InService reports whether the member can be assigned messages, meaning that
 // it's up and neither draining nor retired.
-func (m *Member) InService() bool { return m.Up && !m.Draining && m.RetiredAt == 0 }
+func (m *Member) InService() bool { return m.Up && !m.Draining && !m.IsRetired() }
 
 // IsFullyDrained reports whether a drain has moved all mail off the member,
 // including delivered mail.
@@ -114,7 +117,7 @@ func (m *Member) IsFullyDrained() bool { return m.DrainedAt != 0 && m.Maintenanc
 func (m *Member) CanDeliver() bool { return m.InService() && !m.Witness }
 
 // CanAccept reports whether the member may accept mail from SMTP clients.
-func (m *Member) CanAccept() bool { return m.CanDeliver() || m.Lingering && m.Up && m.RetiredAt == 0 }
+func (m *Member) CanAccept() bool { return m.CanDeliver() || m.Lingering && m.Up && !m.IsRetired() }
 
 // Phase is a stage in the takeover of a failed member's messages.
 type Phase uint8
@@ -165,7 +168,7 @@ func (t *Tx) DeleteMember(id mail.MemberID) { t.Delete(Tab(tabMember).Member(id)
 // MemberNamed looks up a member by name, ignoring case. It skips retired members.
 func (t Tables) MemberNamed(name string) (Member, bool) {
 	for m := range t.Members() {
-		if m.RetiredAt == 0 && SameName(m.Name, name) {
+		if !m.IsRetired() && SameName(m.Name, name) {
 			return m, true
 		}
 	}

@@ -231,7 +231,7 @@ func (m *Message) Lost() bool { return m.ContentLost && len(m.Holders) == 0 }
 func (t Tables) IsContentMissing(m *Message) bool {
 	return m.ContentLost && !slices.ContainsFunc(m.Holders, func(id mail.MemberID) bool {
 		h, ok := t.Member(id)
-		return ok && h.Up && h.RetiredAt == 0
+		return ok && h.Up && !h.IsRetired()
 	})
 }
 

@@ -65,7 +65,7 @@ func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Bou
 // as it's a voter. Otherwise, a cluster could have a quorum and yet be unable
 // to accept mail. Callers should only use such a member as a last resort.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
-	isDrainedVoter := m.Up && m.Draining && m.RetiredAt == 0 && s.IsVoter(m.ID)
+	isDrainedVoter := m.Up && m.Draining && !m.IsRetired() && s.IsVoter(m.ID)
 	// The exception is when one of only two voters is being drained for removal
 	// (m.Leaving). There's nowhere to move its shadow messages, so if it kept
 	// getting new ones, it could never leave.

@@ -90,7 +90,7 @@ func (t Tables) IsBackfilling(m *Member, since mail.Time) bool {
 // ascending order.
 func (s *Settings) Shards() (shards []Shard) {
 	for i := range s.Members {
-		if m := &s.Members[i]; m.RetiredAt == 0 && !m.Witness {
+		if m := &s.Members[i]; !m.IsRetired() && !m.Witness {
 			shards = append(shards, m.Shard)
 		}
 	}

@@ -89,7 +89,7 @@ func (o *operator) isFullyReplicated() bool {
 		b, _ := v.Boundary()
 		n := 0
 		for m := range v.Members() {
-			if !m.Up || m.Draining || m.RetiredAt != 0 {
+			if !m.Up || m.Draining || m.IsRetired() {
 				return
 			}
 			n++

@@ -55,7 +55,7 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	// Retired members have left the cluster, so they don't get the secret.
 	secrets := map[string][]byte{}
 	for _, m := range settings.Members {
-		if m.RetiredAt != 0 {
+		if m.IsRetired() {
 			continue
 		}
 		if secrets[m.Key], err = pki.SealSecret(secret, m.Key); err != nil {

@@ -230,7 +230,7 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 
 	for _, m := range settings.Members {
 		isExpected := slices.ContainsFunc(s, func(a answer) bool { return tables.SameName(a.name, m.Name) })
-		if !isExpected && settings.IsVoter(m.ID) && !m.Leaving && m.RetiredAt == 0 {
+		if !isExpected && settings.IsVoter(m.ID) && !m.Leaving && !m.IsRetired() {
 			remove := phrase.ShellCommand("mailraft boundary remove", m.Name)
 			text := "is a voter, but isn't in cluster.members; list it there, or run: " + remove
 			notices = append(notices, api.Notice{Member: m.ID, Name: m.Name, Text: text})

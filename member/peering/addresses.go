@@ -201,7 +201,7 @@ func (a *Addresses) isTaken(addr string) bool {
 	defer a.mu.Unlock()
 	for _, m := range members {
 		hasMoved := a.advertised[m.ID] != "" && a.advertised[m.ID] != addr
-		hasLeft := m.RetiredAt != 0 || hasMoved
+		hasLeft := m.IsRetired() || hasMoved
 		isOtherMember := m.ID != a.identity.ID
 		if isOtherMember && m.Addr == addr && !hasLeft {
 			return true

@@ -68,7 +68,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 
 	for id, p := range g.peers {
 		recordedAddr := "" // from the replicated state; empty if it's no longer a member
-		if m := g.State.Settings().Member(id); m != nil && m.RetiredAt == 0 {
+		if m := g.State.Settings().Member(id); m != nil && !m.IsRetired() {
 			recordedAddr = m.Addr
 		}
 		isMember := recordedAddr != ""

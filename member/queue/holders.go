@@ -54,7 +54,7 @@ func (h *Holders) Peers() []replica.Peer {
 	}
 	ps := make([]replica.Peer, 0, len(s.Members))
 	for i := range s.Members {
-		if p := &s.Members[i]; p.ID != h.self && p.RetiredAt == 0 {
+		if p := &s.Members[i]; p.ID != h.self && !p.IsRetired() {
 			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: s.IsVoter(p.ID), Rank: rankOf(p, self.Shard)})
 		}
 	}

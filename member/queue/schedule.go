@@ -424,6 +424,6 @@ func (q *Queue) NextHop(addr string) directory.NextHop {
 // always including this one.
 func (q *Queue) CountDelivering() int {
 	return tables.Count(q.State.Settings().Members, func(m tables.Member) bool {
-		return m.ID == q.Self || m.Up && !m.Witness && m.DrainedAt == 0 && m.RetiredAt == 0
+		return m.ID == q.Self || m.Up && !m.Witness && m.DrainedAt == 0 && !m.IsRetired()
 	})
 }

@@ -260,7 +260,7 @@ func (p *recoveryPlan) checkRecoverable(id *datadir.Identity, b tables.Boundary)
 	switch {
 	case b.Boundary == "":
 		return errors.New("this member has not received the cluster state yet: recover on another member")
-	case !ok || row.RetiredAt != 0:
+	case !ok || row.IsRetired():
 		return fmt.Errorf("this member was removed or replaced: %w", datadir.ErrUnusable)
 	case !slices.Equal(b.Voters, []mail.MemberID{self}): // the usual case: there are other voters to remove
 	case b.Recovery != nil && b.Recovery.Survivor == self:
@@ -279,7 +279,7 @@ func (p *recoveryPlan) checkRecoverable(id *datadir.Identity, b tables.Boundary)
 // of them except self and those that have already left (retired).
 func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost []LostMember) {
 	for other := range p.state.Members() {
-		if other.ID == self || other.RetiredAt != 0 {
+		if other.ID == self || other.IsRetired() {
 			continue
 		}
 

@@ -47,7 +47,7 @@ func (c *Collector) HandleRequests(mux link.Mux) {
 // reason.
 func (c *Collector) Collect(ctx context.Context, index uint64) []api.MemberHash {
 	members := slices.Clone(c.State.Settings().Members)
-	members = slices.DeleteFunc(members, func(m tables.Member) bool { return m.RetiredAt != 0 })
+	members = slices.DeleteFunc(members, func(m tables.Member) bool { return m.IsRetired() })
 	hashes := make([]api.MemberHash, len(members))
 	var calls sync.WaitGroup
 	for i, m := range members {
