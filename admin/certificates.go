@@ -32,7 +32,7 @@ func showCA(c *call) (api.CAInfo, error) {
 	info := api.CAInfo{AsOf: c.asOf, Rotation: b.Rotation, Members: []api.CAMember{}}
 	info.Pin, info.Expires = c.CA.CAExpiry(b.CA)
 	for m := range c.view.Members() {
-		if m.RetiredAt == 0 {
+		if !m.IsRetired() {
 			info.Members = append(info.Members, api.CAMember{
 				Name:      m.Name,
 				TrustedCA: m.TrustedCA,
@@ -58,7 +58,7 @@ func planCA(p *plan, req api.CARequest) error {
 		// A stuck drain must not block the response to a theft.
 		for m := range p.view.Members() {
 			switch {
-			case !m.Leaving || m.RetiredAt != 0:
+			case !m.Leaving || m.IsRetired():
 			case b.Theft != nil:
 				p.warnf("%s is still being removed, so it will receive the new CA's key; wipe its disk once it has left", m.Name)
 			default:

@@ -37,7 +37,7 @@ func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
 // lingers in v.Members for a while, with RetiredAt set.
 func lookupMember(v *tables.View, name string) (tables.Member, error) {
 	for m := range v.Members() {
-		if m.RetiredAt == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
+		if !m.IsRetired() && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
 			return m, nil
 		}
 	}
@@ -551,7 +551,7 @@ func planUpgradeFinish(p *plan, _ api.ChangeRequest) error {
 	}
 	reports := p.Host.Reports(p.ctx)
 	for m := range p.view.Members() {
-		if _, responded := reports.ByMember[m.ID]; !responded && m.RetiredAt == 0 {
+		if _, responded := reports.ByMember[m.ID]; !responded && !m.IsRetired() {
 			return api.Conflictf("%s is not responding and may come back running the old version; start or remove it first", m.Name)
 		}
 	}

@@ -117,7 +117,7 @@ func (c *call) checkDisksAreSound(reports api.Reports, except mail.MemberID) err
 	for _, m := range c.view.Settings().Members {
 		report, hasResponded := reports.ByMember[m.ID]
 		switch {
-		case m.ID == except || m.RetiredAt != 0:
+		case m.ID == except || m.IsRetired():
 		case report.Scrub.IsPending():
 			return fmt.Errorf("%s has disk problems and has not finished checking its messages", m.Name)
 		case !hasResponded:
@@ -176,7 +176,7 @@ func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
 // removed once drained).
 func remainingMembers(s *tables.Settings, removed tables.Member) []tables.Member {
 	return slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
-		return m.ID == removed.ID || m.RetiredAt != 0 || m.Leaving
+		return m.ID == removed.ID || m.IsRetired() || m.Leaving
 	})
 }
 

@@ -83,7 +83,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 
 		// LastContact is when we last heard from m ourselves, so it doesn't use
 		// the leader's view. It's now if we're connected to m.
-		if m.RetiredAt == 0 {
+		if !m.IsRetired() {
 			info.LastContact = now.Add(-self.Unreachable[m.ID].Std())
 		}
 		if k := slices.IndexFunc(progress, func(p api.MemberProgress) bool { return p.ID == m.ID }); k >= 0 {
@@ -158,7 +158,7 @@ const downThreshold = 5 * time.Second
 // over m's messages, which may be hours later.
 func memberState(m tables.Member, unreachable bool) api.MemberState {
 	switch {
-	case m.RetiredAt != 0:
+	case m.IsRetired():
 		return api.MemberRetired
 	case !m.Up || unreachable:
 		return api.MemberDown

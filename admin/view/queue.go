@@ -48,7 +48,7 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 // MinConnections returns the lowest limit on connections that the members can keep
 // to. Each of them needs one to deliver its own mail.
 func MinConnections(v *tables.View) int {
-	return tables.Count(v.Settings().Members, func(m tables.Member) bool { return !m.Witness && m.RetiredAt == 0 })
+	return tables.Count(v.Settings().Members, func(m tables.Member) bool { return !m.Witness && !m.IsRetired() })
 }
 
 // CheckConnectionLimit returns an error if h's limit is below [MinConnections].
