@@ -1,5 +1,6 @@
-// Package store groups the on-disk storage of a single cluster member. It has no
-// code of its own. See DESIGN.md for the file layout and crash recovery.
+// Package store groups the on-disk storage of a single cluster member. See
+// DESIGN.md for the file layout and crash recovery. Apart from [SyncDir], the
+// code is in its subpackages:
 //
 //   - content stores message content in append-only segment files.
 //   - raftlog stores the Raft log, term and vote.

@@ -42,7 +42,7 @@ var controls = []control{
 		[]string{"TestScripts"}, "a message is accepted although its content may be deleted"},
 	{build.Edit{File: "store/raftlog/frame.go", Old: "off < journalHalf; {", New: "off < journalHalf-framePage; {"},
 		[]string{"TestLastPageOfTheJournalSurvivesACrash"}, "an acknowledged entry in the last page of the journal is lost in a power failure"},
-	{build.Edit{File: "store/raftlog/store.go", Old: "syncDir(o.FS, filepath.Dir(o.Path)); err != nil", New: "syncDir(o.FS, filepath.Dir(o.Path)); false && err != nil"},
+	{build.Edit{File: "store/raftlog/store.go", Old: "store.SyncDir(o.FS, filepath.Dir(o.Path)); err != nil", New: "store.SyncDir(o.FS, filepath.Dir(o.Path)); false && err != nil"},
 		[]string{"TestReplacedLogIsNotUsedUntilTheDirectoryIsSynced"}, "a power failure brings back an old log"},
 	{build.Edit{File: "store/content/recover.go", Old: "off += int64(k - len(marker) + 1)", New: "off += int64(k)"},
 		[]string{"TestRecordAcrossTwoSearchWindowsIsFound"}, "an intact content is lost because of damage before it"},

@@ -11,6 +11,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 	"mailraft/member/config"
+	"mailraft/store"
 	"mailraft/store/raftlog"
 	"mailraft/store/state"
 
@@ -158,7 +159,7 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	}
 	// Creating dirMoving is the point of no return. Once it exists,
 	// FinishHealing will complete the move, even after a crash.
-	if err := errors.Join(fs.MkdirAll(c.Path(dirMoving), 0o700), syncDir(fs, c.Dir)); err != nil {
+	if err := errors.Join(fs.MkdirAll(c.Path(dirMoving), 0o700), store.SyncDir(fs, c.Dir)); err != nil {
 		return fmt.Errorf("move corrupt files aside: %w", err)
 	}
 	return id.FinishHealing(c, fs)
@@ -183,7 +184,7 @@ func linkContent(c *config.Config, fs vfs.FS) error {
 			return err
 		}
 	}
-	return syncDir(fs, c.Path(dirLinking))
+	return store.SyncDir(fs, c.Path(dirLinking))
 }
 
 // FinishHealing completes the move started by [Identity.Heal], and does nothing
@@ -208,23 +209,15 @@ func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 	// Clear the marks before the final rename. Once dirMoving is gone, a crash
 	// would leave them set, and markDamaged would make the new log and state
 	// look corrupt.
-	err := errors.Join(syncDir(fs, c.Path(dirMoving)), syncDir(fs, c.Dir),
+	err := errors.Join(store.SyncDir(fs, c.Path(dirMoving)), store.SyncDir(fs, c.Dir),
 		id.ClearMark(markHealing), id.ClearMark(markDamaged), id.ClearMark(markRestart))
 	if err == nil {
-		err = errors.Join(fs.Rename(c.Path(dirMoving), c.Path(DirDamaged)), syncDir(fs, c.Dir))
+		err = errors.Join(fs.Rename(c.Path(dirMoving), c.Path(DirDamaged)), store.SyncDir(fs, c.Dir))
 	}
 	if err != nil {
 		return fmt.Errorf("move corrupt files aside: %w", err)
 	}
 	return nil
-}
-
-func syncDir(fs vfs.FS, path string) error {
-	dir, err := fs.OpenDir(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // ExpireHealing deletes [DirDamaged], which contains personal data, and the

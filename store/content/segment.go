@@ -10,6 +10,7 @@ import (
 
 	"mailraft/internal/mail"
 	"mailraft/internal/platform"
+	"mailraft/store"
 )
 
 // This file handles naming, creating and writing segments. See record.go for
@@ -119,11 +120,7 @@ func (s *Store) path(segID segmentID, suffix string) string {
 }
 
 func (s *Store) syncDir(dir string) error {
-	d, err := s.FS.OpenDir(dir)
-	if err == nil {
-		err = errors.Join(d.Sync(), d.Close())
-	}
-	if err != nil {
+	if err := store.SyncDir(s.FS, dir); err != nil {
 		return fmt.Errorf("sync directory %s: %w", dir, err)
 	}
 	return nil

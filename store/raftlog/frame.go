@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"mailraft/internal/platform"
+	"mailraft/store"
 )
 
 // This file defines the journal's on-disk format and reads it back at startup.
@@ -267,5 +268,5 @@ func createJournal(fs vfs.FS, path string) error {
 	if err != nil {
 		return err
 	}
-	return syncDir(fs, fs.PathDir(path))
+	return store.SyncDir(fs, fs.PathDir(path))
 }

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"mailraft/store"
+
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -101,7 +103,7 @@ func Open(o Options) (*Store, error) {
 	// If the file was just created or replaced, its directory entry may not be
 	// on disk yet. A power failure could then lose the file, along with every
 	// vote and entry written to it.
-	if err := syncDir(o.FS, filepath.Dir(o.Path)); err != nil {
+	if err := store.SyncDir(o.FS, filepath.Dir(o.Path)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open raft log %s: %w", o.Path, err), db.Close())
 	}
 
@@ -334,12 +336,4 @@ func (s *Store) checkWritable() error {
 		return fmt.Errorf("writes disabled after an earlier failure: %w", s.writeErr)
 	}
 	return nil
-}
-
-func syncDir(fs vfs.FS, dir string) error {
-	d, err := fs.OpenDir(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
