@@ -77,5 +77,9 @@ func (r *Resource) FormatAmount(n int64) string {
 	if r.Name == ResourceQueue {
 		return english.Plural(int(n), "message", "")
 	}
-	return humanize.IBytes(uint64(max(n, 0)))
+	return FormatBytes(n)
 }
+
+// FormatBytes formats n bytes for display, rounded and in binary units, such as
+// "1.5 MiB". A negative n is shown as zero.
+func FormatBytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }

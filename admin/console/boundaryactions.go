@@ -115,7 +115,7 @@ func describeResubmission(snap snapshot, planned *api.Activation) []string {
 	}
 	return []string{
 		fmt.Sprintf("%s since %s will be resubmitted (%s, taking %s).",
-			countDeliveries(plan.Total.Sent), since, formatBytes(plan.Total.Bytes), formatAbout(plan.Duration)),
+			countDeliveries(plan.Total.Sent), since, api.FormatBytes(plan.Total.Bytes), formatAbout(plan.Duration)),
 	}
 }
 

@@ -129,8 +129,6 @@ func formatFlow(perSecond float64) string {
 	return "idle"
 }
 
-func formatBytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
-
 // countOf formats n with a pluralized noun, as in "1 message" or "1,234 messages".
 func countOf(n int, noun string) string {
 	return formatCount(n) + " " + english.PluralWord(n, noun, "")
@@ -178,7 +176,7 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"short":    formatShort,
 		"countOf":  countOf,
 		"rate":     formatRate,
-		"bytes":    formatBytes,
+		"bytes":    api.FormatBytes,
 		"percent":  percent,
 		"about":    formatAbout,
 		"words":    strings.Fields,

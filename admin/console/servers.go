@@ -66,7 +66,7 @@ func describeServer(snap snapshot, d *api.Database, s api.Server) serverCard {
 
 	disk := serverPart{Name: "Disk", Condition: s.Disk}
 	if s.DiskTotal > 0 {
-		disk.Detail = fmt.Sprintf("%s free of %s", formatBytes(s.DiskFree), formatBytes(s.DiskTotal))
+		disk.Detail = fmt.Sprintf("%s free of %s", api.FormatBytes(s.DiskFree), api.FormatBytes(s.DiskTotal))
 		disk.Used = 1 - float64(s.DiskFree)/float64(s.DiskTotal)
 	}
 

@@ -179,5 +179,5 @@ func (r *pageRequest) describeHoldTime(change api.ChangeItem) []string {
 	span := max(min(24*time.Hour, oldHold, r.Now.Sub(r.Status.Boundary.Created)), time.Second)
 	size := int64(float64(delivered) * newHold.Seconds() / span.Seconds())
 	return []string{fmt.Sprintf("%s of mail was delivered in %s. At this rate, the Safety Net will hold about %s.",
-		formatBytes(delivered), formatSpan(span), formatBytes(size))}
+		api.FormatBytes(delivered), formatSpan(span), api.FormatBytes(size))}
 }

@@ -113,7 +113,7 @@ func refillText(r api.Refill) string {
 	if r.Counting {
 		qualifier = "at least "
 	}
-	text := fmt.Sprintf("fetching content for %s%s (%s)", qualifier, countItems(r.Missing, "message"), formatSize(r.MissingBytes))
+	text := fmt.Sprintf("fetching content for %s%s (%s)", qualifier, countItems(r.Missing, "message"), api.FormatBytes(r.MissingBytes))
 	if r.Unavailable > 0 {
 		text += fmt.Sprintf(", %s not yet available", formatCount(r.Unavailable))
 	}

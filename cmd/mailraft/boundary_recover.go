@@ -118,7 +118,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 	t.addFieldf("messages", "%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active))
 	missing := countItems(len(r.MissingContent), "message")
 	t.addFieldf("content missing locally", "%s (%s), %s undelivered",
-		missing, formatSize(r.MissingContentBytes), formatCount(r.MissingContentActive))
+		missing, api.FormatBytes(r.MissingContentBytes), formatCount(r.MissingContentActive))
 	t.Flush()
 
 	w.println()
@@ -134,7 +134,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 		if lost.Reachable {
 			note = "STILL RESPONDING at this address: is the member really lost?"
 		}
-		messages := fmt.Sprintf("%s (%s)", countItems(lost.Active, "message"), formatSize(lost.ActiveBytes))
+		messages := fmt.Sprintf("%s (%s)", countItems(lost.Active, "message"), api.FormatBytes(lost.ActiveBytes))
 		lastReport := fmt.Sprintf("entry %d, content up to entry %d", lost.CommitIndex, lost.CompleteIndex)
 		t.addRow(lost.Name, voter, lost.Address, messages, lastReport, lost.ID, note)
 	}
@@ -159,7 +159,7 @@ func printMissingContent(w screen, messages []api.MissingContent) {
 		if u.Active {
 			state = "undelivered"
 		}
-		t.addRow(u.ID, formatSize(u.Size), senderText(u.Sender), state)
+		t.addRow(u.ID, api.FormatBytes(u.Size), senderText(u.Sender), state)
 	}
 	t.Flush()
 }

@@ -67,7 +67,7 @@ var messageListing = listing[api.Message]{
 		}
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone-m.RecipientsFailed, m.RecipientsTotal)
 		return cells{
-			m.ID, formatMessageState(m), formatSize(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
+			m.ID, formatMessageState(m), api.FormatBytes(m.Size), formatAge(now, m.Accepted), senderText(m.Sender),
 			recipients, truncateText(m.FirstRecipient, 40), next, joinLines(m.LastError),
 		}
 	},
@@ -193,7 +193,7 @@ func printMessage(w screen, m *api.Message) {
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender)+phrase.Prefix(", rewritten from ", detail.RewrittenFrom))
 	line("Quarantine", truncateText(detail.Quarantine, 100))
-	linef("Size", "%s (%d bytes)", formatSize(m.Size), m.Size)
+	linef("Size", "%s (%d bytes)", api.FormatBytes(m.Size), m.Size)
 	from := orDash(detail.Client) + phrase.Prefix(", authenticated as ", detail.User)
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
 	line("Previous ID", detail.ForwardedID)

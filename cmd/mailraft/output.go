@@ -302,8 +302,6 @@ func shortDuration(d time.Duration) string {
 	return mail.FormatDuration(max(d, 0))
 }
 
-func formatSize(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
-
 // formatCount formats n with thousands separators.
 func formatCount[N int | int64](n N) string { return humanize.Comma(int64(n)) }
 

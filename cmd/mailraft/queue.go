@@ -82,7 +82,7 @@ func groupRow(now mail.Time, g api.QueueGroup) cells {
 	}
 	return cells{
 		g.Messages, g.Recipients, g.Deferred,
-		formatSize(g.Bytes), formatAge(now, g.Oldest), next,
+		api.FormatBytes(g.Bytes), formatAge(now, g.Oldest), next,
 	}
 }
 

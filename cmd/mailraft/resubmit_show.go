@@ -301,7 +301,7 @@ func printEstimate(w screen, p *api.Plan) {
 		printCounts(w, &x.RequestCounts)
 	}
 
-	w.printf("\n%s to send, %s in total", countItems(p.Total.Messages, "message"), formatSize(p.Total.Bytes))
+	w.printf("\n%s to send, %s in total", countItems(p.Total.Messages, "message"), api.FormatBytes(p.Total.Bytes))
 	if t := p.Duration.Std(); t >= time.Second {
 		w.printf("; this will take at least %s at %d/s", shortDuration(t), p.Rate)
 	}

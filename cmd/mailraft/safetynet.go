@@ -93,9 +93,9 @@ func summarizeSafetyNet(s *session) error {
 func printCoverage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\tto resubmit (at most)\tsize\tdelivered since\tduration")
 	for _, c := range list.Items {
-		totals := cells{c.Database, c.Deliveries, formatSize(c.Bytes)}
+		totals := cells{c.Database, c.Deliveries, api.FormatBytes(c.Bytes)}
 		for _, m := range c.Missing {
-			missing := cells{m.Copy, m.Deliveries, formatSize(m.Bytes), m.Start, shortDuration(m.Duration.Std())}
+			missing := cells{m.Copy, m.Deliveries, api.FormatBytes(m.Bytes), m.Start, shortDuration(m.Duration.Std())}
 			t.addRow(append(totals, missing...)...)
 			totals = cells{"", "", ""}
 		}
@@ -113,13 +113,13 @@ func printDiskUsage(w screen, list api.CoverageList) {
 		d := c.Disk
 		t.addRow(c.Database, c.Deliveries, d.ResubmitFailed,
 			formatAge(list.Time, d.Oldest), formatAge(list.Time, d.Newest),
-			formatSize(d.Bytes), formatSize(d.HourBytes), formatSize(d.Projected))
+			api.FormatBytes(d.Bytes), api.FormatBytes(d.HourBytes), api.FormatBytes(d.Projected))
 		projected += d.Projected
 	}
 	t.Flush()
 	if projected > 0 {
 		w.printf("at the last hour's rate, message content will use %s of disk space per member (less with multiple shards)\n",
-			formatSize(projected))
+			api.FormatBytes(projected))
 	}
 }
 
@@ -127,7 +127,7 @@ func printHours(w screen, list api.CoverageList) {
 	t := newTable(w, "database\thour\tdeliveries\tsize")
 	for _, c := range list.Items {
 		for _, h := range c.Hours {
-			t.addRow(c.Database, h.Hour, h.Deliveries, formatSize(h.Bytes))
+			t.addRow(c.Database, h.Hour, h.Deliveries, api.FormatBytes(h.Bytes))
 		}
 	}
 	t.Flush()

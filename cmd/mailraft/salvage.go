@@ -139,7 +139,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	if r.Boundary != "" {
 		what = "missing from cluster " + r.Boundary
 	}
-	s.printf("%s (%s) %s\n", countItems(len(r.Messages), "message"), formatSize(size), what)
+	s.printf("%s (%s) %s\n", countItems(len(r.Messages), "message"), api.FormatBytes(size), what)
 	if withoutContent > 0 {
 		s.printf("This directory is missing the content of %s. Try another member's directory.\n",
 			countItems(withoutContent, "message"))
@@ -178,7 +178,7 @@ func printSalvagedMessages(w screen, list []recovery.SalvagedMessage) {
 			recipients += fmt.Sprintf(" and %d more", n)
 		}
 
-		t.addRow(m.ID, m.Accepted, formatSize(m.Size), senderText(m.Sender), recipients, note)
+		t.addRow(m.ID, m.Accepted, api.FormatBytes(m.Size), senderText(m.Sender), recipients, note)
 	}
 	t.Flush()
 }

@@ -69,7 +69,7 @@ func newProgressReporter(s *session) func(h backup.Header, contents, bytes int64
 		if now := time.Now(); now.After(next) {
 			next = now.Add(interval)
 			s.errs.printf("%s of %s messages, %s of %s\n",
-				formatCount(contents), formatCount(h.ContentCount), formatSize(bytes), formatSize(h.ContentBytes))
+				formatCount(contents), formatCount(h.ContentCount), api.FormatBytes(bytes), api.FormatBytes(h.ContentBytes))
 		}
 	}
 }
@@ -176,8 +176,8 @@ func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 	t.addFieldf("messages", "%s, %s undelivered, %s in the Safety Net",
 		formatCount(counts.Messages), formatCount(counts.Active), formatCount(counts.InSafetyNet))
 	t.addRow("accepted", orDash(formatTime(counts.Oldest))+" to "+orDash(formatTime(counts.Newest)))
-	t.addRow("state", formatSize(tail.StateBytes))
-	t.addFieldf("content", "%s, %s", countItems(tail.ContentCount, "message"), formatSize(tail.ContentBytes))
+	t.addRow("state", api.FormatBytes(tail.StateBytes))
+	t.addFieldf("content", "%s, %s", countItems(tail.ContentCount, "message"), api.FormatBytes(tail.ContentBytes))
 	if tail.Expired > 0 {
 		t.addRow("expired during backup", "content of "+countItems(tail.Expired, "message"))
 	}
@@ -197,7 +197,7 @@ func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 	w.println()
 	t = newTable(w, "database\tundelivered\tdelivered\tsize\tfrom\tto")
 	for _, d := range counts.Databases {
-		t.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), formatSize(d.Bytes),
+		t.addRow(d.Name, formatCount(d.Pending), formatCount(d.Delivered), api.FormatBytes(d.Bytes),
 			orDash(formatTime(d.Oldest)), orDash(formatTime(d.Newest)))
 	}
 	t.Flush()

@@ -99,7 +99,7 @@ func printStatus(w screen, st api.Status, verbose bool) {
 	if q.Truncated {
 		queued = formatCount(q.Messages) + " or more messages"
 	}
-	w.printf("Queue   %s, %s, %s deferred, oldest %s\n", queued, formatSize(q.Bytes),
+	w.printf("Queue   %s, %s, %s deferred, oldest %s\n", queued, api.FormatBytes(q.Bytes),
 		formatCount(q.Deferred), formatAge(now, q.Oldest))
 	if until := st.Boundary.GraceUntil; until != 0 {
 		w.printf("        no mail from before the outage or clock jump expires until %s\n", formatTime(until))
@@ -153,8 +153,8 @@ func printMember(w screen, self api.MemberStatus, now mail.Time, verbose bool) {
 	}
 
 	w.printf("        disk %s free of %s; content %s in %s, state %s, log %s\n",
-		formatSize(self.DiskFree), formatSize(self.DiskTotal),
-		formatSize(self.ContentBytes), countItems(self.ContentSegments, "segment"), formatSize(self.StateBytes), formatSize(self.LogBytes))
+		api.FormatBytes(self.DiskFree), api.FormatBytes(self.DiskTotal),
+		api.FormatBytes(self.ContentBytes), countItems(self.ContentSegments, "segment"), api.FormatBytes(self.StateBytes), api.FormatBytes(self.LogBytes))
 	if self.TrackedSince != 0 {
 		w.printf("        records for \"mailraft message track\" go back %s\n", formatAge(now, self.TrackedSince))
 	}
@@ -179,7 +179,7 @@ func printServers(w screen, st api.Status) {
 			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeMirror()
 		}
 		if s.DiskTotal > 0 {
-			disk += ", " + formatSize(s.DiskFree) + " free"
+			disk += ", " + api.FormatBytes(s.DiskFree) + " free"
 		}
 
 		role, behind := "passive", "not seeded"
