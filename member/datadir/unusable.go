@@ -145,7 +145,7 @@ func checkUsable(identityDir string) error {
 // managers can be configured not to restart after status 78.
 func ExitCode(err error) int {
 	const exitConfig = 78
-	permanent := []error{ErrUnusable, ErrTooOld, errOldDirectory, ErrNoIdentity, ErrIdentityDamaged, ErrOtherMember, files.ErrWrongOwner}
+	permanent := []error{ErrUnusable, ErrTooOld, ErrNoIdentity, ErrIdentityDamaged, ErrOtherMember, files.ErrWrongOwner}
 	for _, e := range permanent {
 		if errors.Is(err, e) {
 			return exitConfig

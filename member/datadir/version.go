@@ -38,11 +38,8 @@ func LayoutFor(format uint64) int {
 var ErrTooOld = errors.New("this version of mailraft is too old for the cluster; " +
 	"install the same version as the other members, or a newer one")
 
-var errOldDirectory = errors.New("the data directory is too old (written by a version before 0.9.0); " +
-	"deliver its mail using that version, then create a new cluster")
-
-// checkLayout returns an error if the data directory's layout is older or newer
-// than this version supports. It returns nil if the identity is missing or
+// checkLayout returns an error wrapping ErrTooOld if this version doesn't know
+// the data directory's layout. It returns nil if the identity is missing or
 // corrupt, since the mail in the stores may still be readable.
 func checkLayout(dir string) error {
 	var id Identity
@@ -50,10 +47,9 @@ func checkLayout(dir string) error {
 	switch {
 	case err != nil || unmarshalChecked(text, &id) != nil || id.ID == 0:
 		return nil
-	case id.Layout < firstLayout:
-		return fmt.Errorf("%s: %w", dir, errOldDirectory)
-	case id.Layout > currentLayout:
-		return fmt.Errorf("%s was written by a newer version: %w", dir, ErrTooOld)
+	case id.Layout < firstLayout || id.Layout > currentLayout:
+		return fmt.Errorf("%s uses layout %d, but this version only supports layouts %d to %d: %w",
+			dir, id.Layout, firstLayout, currentLayout, ErrTooOld)
 	}
 	return nil
 }

@@ -11,8 +11,7 @@ import (
 )
 
 func TestVersionMismatchIsNotReportedAsCorruption(t *testing.T) {
-	const layoutBeforeReleases = 0
-	for written, want := range map[int]error{layoutBeforeReleases: errOldDirectory, currentLayout + 1: ErrTooOld} {
+	for _, written := range []int{firstLayout - 1, currentLayout + 1} {
 		dir := t.TempDir()
 		id := &Identity{ID: 1}
 		if err := errors.Join(id.Create(dir, nil), os.Mkdir(filepath.Join(dir, DirState), 0o700)); err != nil {
@@ -26,8 +25,8 @@ func TestVersionMismatchIsNotReportedAsCorruption(t *testing.T) {
 		_, checkErr := Verify(dir, io.Discard)
 		_, salvageErr := OpenArchive(dir, hclog.NewNullLogger())
 		for command, err := range map[string]error{"serve": startErr, "disk check": checkErr, "salvage": salvageErr} {
-			if !errors.Is(err, want) {
-				t.Errorf("layout %d, %s: got %v, want %v", written, command, err, want)
+			if !errors.Is(err, ErrTooOld) {
+				t.Errorf("layout %d, %s: got %v, want %v", written, command, err, ErrTooOld)
 			}
 		}
 		if ExitCode(startErr) != 78 {
