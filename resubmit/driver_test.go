@@ -90,7 +90,7 @@ var (
 )
 
 // setPressure sets the readings of member 1, which is the only one to report.
-func (r *testRequests) setPressure(readings ...Resource) {
+func (r *testRequests) setPressure(readings ...pressure.Resource) {
 	r.set(func() {
 		r.members = []pressure.Member{{ID: 1, Name: "m1", Pressure: pressure.Of(readings...), IsNeeded: true}}
 	})
