@@ -111,7 +111,7 @@ func (u *upload) finish(l *ledger) <-chan struct{} {
 	return c
 }
 
-func store(s *Store, l *ledger, n, size int) {
+func storeOne(s *Store, l *ledger, n, size int) {
 	u := begin(s, l, n, size)
 	<-u.finish(l)
 }
@@ -122,7 +122,7 @@ const crashSegment = 40 << 10
 // records what succeeded.
 func script(s *Store, l *ledger) {
 	for n := range 8 {
-		store(s, l, n, 3000+n)
+		storeOne(s, l, n, 3000+n)
 	}
 	slow := begin(s, l, 20, 700<<10)
 	slow.write(300 << 10)
@@ -135,7 +135,7 @@ func script(s *Store, l *ledger) {
 	for _, c := range waits {
 		<-c
 	}
-	store(s, l, 22, 90<<10)
+	storeOne(s, l, 22, 90<<10)
 	slow.write(100 << 10)
 	if gone.w != nil {
 		gone.w.Abort()
@@ -146,9 +146,9 @@ func script(s *Store, l *ledger) {
 	s.Sweep(l.live, func() error { return nil })
 	l.unack(30)
 	forget(s, 30)
-	store(s, l, 30, 100)
+	storeOne(s, l, 30, 100)
 	for n := 40; n < 52; n++ {
-		store(s, l, n, 8000)
+		storeOne(s, l, n, 8000)
 	}
 	l.kill(20)
 	for n := 40; n < 52; n++ {
@@ -157,7 +157,7 @@ func script(s *Store, l *ledger) {
 		}
 	}
 	s.Sweep(l.live, func() error { return nil })
-	store(s, l, 60, 2000)
+	storeOne(s, l, 60, 2000)
 }
 
 // checkAfterCrash opens the files left by a crash and compares them with the ledger.

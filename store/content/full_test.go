@@ -59,8 +59,8 @@ func TestFullDisk(t *testing.T) {
 			crashed()
 		}
 		fs.setFreeSpace(-1)
-		store(s, l, 71, 90<<10)
-		store(s, l, 72, 600<<10)
+		storeOne(s, l, 71, 90<<10)
+		storeOne(s, l, 72, 600<<10)
 		if !l.acked[71] || !l.acked[72] {
 			t.Errorf("content was rejected after space became available again")
 		}
