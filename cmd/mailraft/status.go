@@ -154,7 +154,8 @@ func printMember(w screen, self api.MemberStatus, now mail.Time, verbose bool) {
 
 	w.printf("        disk %s free of %s; content %s in %s, state %s, log %s\n",
 		api.FormatBytes(self.DiskFree), api.FormatBytes(self.DiskTotal),
-		api.FormatBytes(self.ContentBytes), countItems(self.ContentSegments, "segment"), api.FormatBytes(self.StateBytes), api.FormatBytes(self.LogBytes))
+		api.FormatBytes(self.ContentBytes), countItems(self.ContentSegments, "segment"),
+		api.FormatBytes(self.StateBytes), api.FormatBytes(self.LogBytes))
 	if self.TrackedSince != 0 {
 		w.printf("        records for \"mailraft message track\" go back %s\n", formatAge(now, self.TrackedSince))
 	}
