@@ -11,6 +11,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/member/config"
 )
@@ -60,7 +61,7 @@ func TestTotalOutboundFailureIsReported(t *testing.T) {
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "*", Kind: directory.Relay, NextHop: "mx:"}}})
 
-	for n := 1; n <= api.MinFailingDomains; n++ {
+	for n := 1; n <= tables.MinStalledDomains; n++ {
 		to := []string{fmt.Sprintf("bob@customer%d.example", n)}
 		if err := smtp.SendMail(m.cfg.SMTP.Listen, nil, "anna@example.test", to, []byte("Subject: hi\r\n\r\nhi\r\n")); err != nil {
 			t.Fatal(err)
@@ -74,7 +75,7 @@ func TestTotalOutboundFailureIsReported(t *testing.T) {
 		})
 
 		r := m.localReport()
-		want := n == api.MinFailingDomains
+		want := n == tables.MinStalledDomains
 		if isDown := len(r.Out) == 1 && r.Out[0].State == api.FlowDown; (len(r.Unusable) == 1) != want || isDown != want {
 			t.Errorf("with %d unreachable domains, got %+v and flows %+v", n, r.Unusable, r.Out)
 		}
