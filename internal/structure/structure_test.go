@@ -177,7 +177,7 @@ var importTable = []struct {
 		why: "works on a directory; only the backup needs a running member",
 	},
 	{pkg: "member/tracker", only: []string{"admin/view", "cluster", "member/datadir", "admin/api", "fsm/params", "fsm/tables", "store/tracking", "internal/await", "internal/directory", "internal/mail"}, why: "reads the state, and never changes it"},
-	{pkg: "member/report", only: []string{"admin/api", "admin/view", "cluster", "deliver", "fsm", "smtpd", "store/content", "member/config", "member/peering", "member/queue", "internal"}, why: "describes the parts of a member, and changes nothing"},
+	{pkg: "member/report", only: []string{"admin/api", "admin/view", "cluster", "deliver", "fsm", "resubmit/activemanager", "smtpd", "store/content", "member/config", "member/peering", "member/queue", "internal"}, why: "describes the parts of a member, and changes nothing"},
 	{pkg: "member/rates", only: []string{"admin/api", "cluster", "deliver", "smtpd", "fsm/command", "fsm/tables", "internal/await", "internal/mail"}, why: "stores numbers that the member counts"},
 	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/await", "internal/directory", "internal/pressure", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
 	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit/activemanager", "internal/pressure", "internal/await", "internal/mail"}, why: "reports about copies, and changes nothing"},
