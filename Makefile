@@ -5,8 +5,8 @@ export CGO_ENABLED ?= 0
 
 E2E = ./e2e/...
 
-.PHONY: build help demo generate check lint test ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
-.PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci routine replay hosts
+.PHONY: build help demo generate check lint test test-long ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
+.PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci pair-scenarios routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
 .PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes decide test-decide relay-soak relay-soak-ci
 
@@ -48,6 +48,10 @@ lint:
 ## Run the main module's tests, including the exhaustive ones.
 test:
 	go test -vet=off ./...
+
+## Run only the tests that "go test -short" skips or cuts down.
+test-long:
+	go test -vet=off $$(go -C lab run ./longtests)
 
 ## Run the default CI steps (.ci/run). Requires root.
 ci:
@@ -145,19 +149,22 @@ relay-soak-ci:
 e2e:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 60m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
-# The key scenarios for mail safety: member crashes, disk loss, and mailbox server failover or corruption.
-GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack|TestReadmeWalkthrough
-GUARDS := $(GUARDS)|TestShadowRequestWalkthrough|TestRelayOnALaptop|TestLastRelease
-GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
-GUARDS := $(GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator|TestUsersGetTheSameAsFromPostfixAlone
+# The key scenarios for mail safety: member crashes, disk loss, an upgrade, and one each with Postfix and Dovecot.
+GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestReadmeWalkthrough
+GUARDS := $(GUARDS)|TestShadowRequestWalkthrough|TestRelayOnALaptop|TestLastRelease|TestGuideIsComplete
+GUARDS := $(GUARDS)|TestFailoverAndBack|TestPostfixOnBothSides|TestDovecot$$
+# The same for a pair: mailbox server failover and corruption.
+PAIR_GUARDS = TestMemberDiesWithItsMailboxServer|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
+PAIR_GUARDS := $(PAIR_GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator
+PAIR_GUARDS := $(PAIR_GUARDS)|TestUsersGetTheSameAsFromPostfixAlone
 # Scenarios that use real-world configurations, which differ between Dovecot versions.
 SITE_SETTINGS = TestDovecotDoesNotMistakeASharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
 SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair|TestDovecotLocks|TestDovecotBehavesTheSame
 SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotPlugins
 
-## Run the e2e tests that matter most for mail safety.
+## Run the queue's e2e tests that matter most for mail safety.
 scenarios:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 25m -run '$(GUARDS)|$(SITE_SETTINGS)|TestGuideIsComplete' ./e2e
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 25m -run '$(GUARDS)' ./e2e
 
 ## Send the same messages with five mail clients and compare them in four types of mailbox.
 matrix:
@@ -212,6 +219,10 @@ $(DOVECOT24)/bin/bash:
 	printf '%s\n' root:x:0:0::/root:/bin/sh mail:x:8:8::/:/bin/false nobody:x:65534:65534::/:/bin/false >$(DOVECOT24).new/etc/passwd
 	printf '%s\n' root:x:0: nogroup:x:65534: >$(DOVECOT24).new/etc/group
 	mv $(DOVECOT24).new $(DOVECOT24)
+
+## Run the pair's e2e tests that matter most for mail safety, and real-world configurations on Dovecot 2.3.
+pair-scenarios:
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 25m -run '$(PAIR_GUARDS)|$(SITE_SETTINGS)' ./e2e
 
 ## Test real-world configurations on Dovecot 2.4.
 dovecot24: | $(DOVECOT24)/bin/bash
