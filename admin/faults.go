@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -19,12 +20,12 @@ import (
 //
 // Set Detect and Logger before use. The methods are safe for concurrent use.
 type Faults struct {
-	// Detect retries any listeners that failed to open, then returns a
-	// description of each remaining problem.
-	Detect func() []string
+	// Detect retries any listeners that failed to open, then returns the
+	// remaining problems.
+	Detect func() []mail.MemberProblem
 	Logger hclog.Logger
-	mu     sync.Mutex               // serializes calls to Update
-	last   atomic.Pointer[[]string] // most recent result of Detect
+	mu     sync.Mutex                           // serializes calls to Update
+	last   atomic.Pointer[[]mail.MemberProblem] // most recent result of Detect
 }
 
 // faultCheckInterval is short so that a listener opens soon after its problem is fixed.
@@ -42,9 +43,9 @@ func (f *Faults) Run(ctx context.Context) {
 func (f *Faults) Update() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	previous := f.List()
-	current := f.Detect()
-	f.last.Store(&current)
+	previous := mail.ProblemTexts(f.List())
+	f.last.Store(new(f.Detect()))
+	current := mail.ProblemTexts(f.List())
 	for _, text := range current {
 		if !slices.Contains(previous, text) {
 			f.Logger.Error("problem detected, will check again", "fault", text)
@@ -59,7 +60,7 @@ func (f *Faults) Update() {
 
 // List returns the problems found by the last Update. The caller must not
 // modify the slice.
-func (f *Faults) List() []string {
+func (f *Faults) List() []mail.MemberProblem {
 	if list := f.last.Load(); list != nil {
 		return *list
 	}

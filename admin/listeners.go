@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -99,7 +100,7 @@ func listenForMonitors(path string) (net.Listener, error) {
 
 // Open opens and starts serving every listener that isn't open yet, and returns
 // a description of each failure. It must not be called concurrently.
-func (ls *Listeners) Open() (faults []string) {
+func (ls *Listeners) Open() (faults []mail.MemberProblem) {
 	for _, l := range ls.all {
 		if l.isOpen {
 			continue
@@ -107,7 +108,7 @@ func (ls *Listeners) Open() (faults []string) {
 
 		opened, err := l.listen()
 		if err != nil {
-			faults = append(faults, fmt.Sprintf("%s is unavailable: %v", l.name, err))
+			faults = append(faults, mail.Problemf("http-listener", l.name, "%s is unavailable: %v", l.name, err))
 			continue
 		}
 

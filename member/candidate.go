@@ -52,7 +52,7 @@ func StartCandidate(cfg config.Config, log hclog.Logger) (*Candidate, error) {
 	c.httpListeners.AddSocket(cfg.Socket, admin.WaitingAPI(host.Reason))
 	c.httpListeners.AddHealth(cfg.HTTP.Listen, admin.WaitingHealth())
 	for _, fault := range c.httpListeners.Open() {
-		log.Error("cannot report why this host is waiting", "error", fault)
+		log.Error("cannot report why this host is waiting", "error", fault.Text)
 	}
 
 	var ctx context.Context

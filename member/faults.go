@@ -7,7 +7,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/internal/logbuffer"
-	"mailraft/internal/phrase"
+	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 	"mailraft/member/settingsfile"
 	"mailraft/smtpd"
@@ -37,32 +37,33 @@ func (m *Member) openPorts() {
 // after a restart. It also reports dropped log lines, logins that we can't
 // check, alerts that we can't send, and mailbox servers that we can't query
 // over IMAP.
-func (m *Member) checkFaults() []string {
+func (m *Member) checkFaults() []mail.MemberProblem {
 	faults := append(m.smtpPorts.Check(), m.httpListeners.Open()...)
-	_, keyErr := m.cfg.SigningKey()
-	for _, err := range []error{
-		m.cfg.Deliver.Check(),
-		m.checkSources(),
-		keyErr,
-		settingsfile.Check(m.cfg.SettingsFile),
-		m.smtp.CheckLogins(),
-		m.alerter.Check(),
-		m.checkWitnessListener(),
-		m.checkReload(),
-		m.gatekeeper.CheckSecret(),
-	} {
+	add := func(kind, subject string, err error, fixes ...mail.Fix) {
 		if err != nil {
-			faults = append(faults, err.Error())
+			faults = append(faults, mail.MemberProblem{Kind: kind, Subject: subject, Text: err.Error(), Fixes: fixes})
 		}
 	}
-	if fault := datadir.CheckConfigFile(&m.cfg, m.id); fault != "" {
+
+	setting, settingErr := m.cfg.Deliver.FindUnusable()
+	_, keyErr := m.cfg.SigningKey()
+	add("unusable-setting", setting, settingErr)
+	add("source-address", "", m.checkSources())
+	add("signing-key", "", keyErr)
+	add("settings-file", m.cfg.SettingsFile, settingsfile.Check(m.cfg.SettingsFile))
+	add("password-checks", "", m.smtp.CheckLogins())
+	add("unsent-alerts", "", m.alerter.Check(),
+		mail.Fix{Label: "Fix the alert settings, then test them", Task: mail.TaskRun, Command: "mailraft config test-alert"})
+	add("witness-listener", "", m.checkWitnessListener())
+	add("rejected-reload", "", m.checkReload(), mail.Fix{Label: "Fix the cause, then reload " + m.cfg.Name, Task: mail.TaskReload})
+	add("join-secret", "", m.gatekeeper.CheckSecret())
+	if fault := datadir.CheckConfigFile(&m.cfg, m.id); fault.Kind != "" {
 		faults = append(faults, fault)
 	}
-	if err := m.checkIdentity(); err != nil {
-		replace := phrase.ShellCommand("mailraft boundary token --replace", m.cfg.Name)
-		faults = append(faults, fmt.Sprintf("%v; replace the member: %s", err, replace))
+	add("identity", "", m.checkIdentity(), datadir.ReplaceFix("Replace "+m.cfg.Name, m.cfg.Name))
+	for _, text := range logbuffer.Stderr.Faults() {
+		faults = append(faults, mail.MemberProblem{Kind: "dropped-log-lines", Text: text})
 	}
-	faults = append(faults, logbuffer.Stderr.Faults()...)
 	return append(faults, m.mailboxInventories.IMAPFaults()...)
 }
 
@@ -101,8 +102,7 @@ func (m *Member) checkReload() error {
 		m.reloadError.CompareAndSwap(reason, nil)
 		return nil
 	}
-	return fmt.Errorf("the last reload was rejected, so no change to the configuration file is in effect: %w; "+
-		"fix the cause, then run: systemctl reload mailraft", *reason)
+	return fmt.Errorf("the last reload was rejected, so no change to the configuration file is in effect: %w", *reason)
 }
 
 // checkIdentity returns an error if any of the files that identify this member

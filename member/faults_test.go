@@ -13,6 +13,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 	"mailraft/member/datadir"
 )
@@ -44,7 +45,7 @@ func (h *testBoundary) writeConfig(path, text string) {
 
 func (h *testBoundary) faults() string {
 	h.members[0].faults.Update()
-	return strings.Join(h.members[0].faults.List(), "; ")
+	return strings.Join(mail.ProblemTexts(h.members[0].faults.List()), "; ")
 }
 
 // A member that can't open its listeners still votes and delivers mail, and
@@ -126,7 +127,7 @@ func TestRejectedReloadIsReportedUntilItIsUndone(t *testing.T) {
 	changed := strings.Replace(text, "1MiB", "2MiB", 1)
 	h.writeConfig(path, changed)
 	h.members[0].ReportRejectedReload(errors.New("address already in use"))
-	got := strings.Join(h.members[0].faults.List(), "; ") // without waiting for the next check
+	got := strings.Join(mail.ProblemTexts(h.members[0].faults.List()), "; ") // without waiting for the next check
 	if !strings.Contains(got, "reload was rejected") || !strings.Contains(got, "address already in use") {
 		t.Errorf("reported %q", got)
 	}
@@ -174,7 +175,8 @@ func TestInvalidConfigurationAtStart(t *testing.T) {
 		t.Errorf("reported %q", got)
 	}
 	h.writeConfig(path, text)
-	if got := h.faults(); !strings.Contains(got, "run: systemctl reload mailraft") {
+	if got := h.faults(); !strings.Contains(got, "unusable at startup") ||
+		h.members[0].faults.List()[0].Fixes[0].Task != mail.TaskReload {
 		t.Errorf("after the correction: %q", got)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 	"mailraft/member/alert"
+	"mailraft/member/report"
 )
 
 // Each member has its own copy of the credentials for next hops. This file finds
@@ -86,7 +86,7 @@ func (m *Member) deliversTo(v *tables.View, addr string) bool {
 // credentialNotices reports client certificates that expire soon, and next hops
 // with a credential that this member needs but can't use. These aren't faults,
 // because "config check" finds nothing wrong.
-func (m *Member) credentialNotices() []string {
+func (m *Member) credentialNotices() []mail.MemberProblem {
 	notices := m.cfg.Deliver.ExpiryWarnings()
 	if m.cfg.Deliver.Check() != nil {
 		return notices // don't repeat a fault, such as an unreadable file
@@ -100,11 +100,12 @@ func (m *Member) credentialNotices() []string {
 		}
 		if err := m.outgoing.CheckCredential(hop.Address); err != nil {
 			// The settings of a replaced smart host can outlive its credential.
-			const text = "%s; if you no longer use this next hop, delete it from the settings file or run: %s; " +
-				"otherwise fix that on this member, reload it with \"systemctl reload mailraft\", then run: %s"
+			const text = "%s; fix that on this member, or if you no longer use this next hop, remove it by command or from the settings file"
 			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address)
-			test := phrase.ShellCommand("mailraft directory next-hop test", hop.Address)
-			notices = append(notices, fmt.Sprintf(text, describeLoginError(err), remove, test))
+			notices = append(notices, mail.Problemf("unusable-credential", hop.Address, text, describeLoginError(err)).WithFixes(
+				mail.Fix{Label: "Fix the credential, then reload " + m.cfg.Name, Task: mail.TaskReload},
+				report.NextHopTest("Then test it", hop.Address),
+				mail.Fix{Label: "Or remove the next hop, if you no longer use it", Command: remove}))
 		}
 	}
 	return notices

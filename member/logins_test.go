@@ -4,6 +4,7 @@ package member
 
 import (
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"path/filepath"
@@ -151,11 +152,11 @@ func TestUnusableCredentialIsReportedWithoutMail(t *testing.T) {
 	} {
 		h.propose(command.KindNextHop, command.NextHops{Put: []directory.NextHop{hop}})
 		h.sameState()
-		if got := strings.Join(h.members[0].credentialNotices(), "; "); !strings.Contains(got, want) || want == "" && got != "" {
+		if got := fmt.Sprint(h.members[0].credentialNotices()); !strings.Contains(got, want) || want == "" && got != "[]" {
 			t.Errorf("got notices %q, want %q", got, want)
 		}
 		for _, advice := range []string{"next-hop test smtp://relay.test:587", "next-hop remove smtp://relay.test:587", "settings file"} {
-			if hasNotice(h.members[0], advice) != (want != "") || h.faults() != "" {
+			if strings.Contains(fmt.Sprint(h.members[0].localReport().Notices), advice) != (want != "") || h.faults() != "" {
 				t.Errorf("%q: got the wrong advice in %+v and %q", want, h.members[0].localReport().Notices, h.faults())
 			}
 		}

@@ -45,6 +45,7 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 	applied, appliedAt := m.fsm.Applied()
 	last := number("last_log_index")
 	disk := m.content.Stats()
+	faults := m.faults.List()
 
 	s := api.MemberStatus{
 		ID:           m.id.ID,
@@ -76,7 +77,8 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 		Draining:        m.queue.Stopping(), // shutting down
 		Milters:         report.Milters(m.milters),
 		Unusable:        report.UnusableDestinations(m.fsm, m.id.ID, destinations, m.resolver.FailingSince()),
-		Faults:          m.faults.List(),
+		Faults:          mail.ProblemTexts(faults),
+		FaultDetails:    faults,
 		Notices:         append(m.greeter.Notices(), m.gatekeeper.Notices()...),
 	}
 	_, s.IsLeftOut = m.greeter.Restriction()
@@ -95,6 +97,8 @@ func (m *Member) localReport() api.MemberReport {
 	// than being shown as down.
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	totals := m.countMail()
+	shortages := report.Shortages(m.smtp, m.clusterPort, m.deliverer)
+	verifyWarnings := m.recipientVerifier.Problems()
 	// A standalone member is one that wasn't started by systemd, which sets
 	// NOTIFY_SOCKET.
 	r := api.MemberReport{
@@ -108,8 +112,9 @@ func (m *Member) localReport() api.MemberReport {
 		AcceptRate:     m.smtp.Counts().PerSecond,
 		Out:            report.Outflows(destinations, m.resolver.FailingSince()),
 		Bouncing:       report.BounceRuns(m.fsm, m.deliverer.BounceRuns()),
-		Shortages:      report.Shortages(m.smtp, m.clusterPort, m.deliverer),
-		VerifyWarnings: m.recipientVerifier.Problems(),
+		Shortages:      mail.ProblemTexts(shortages),
+		VerifyWarnings: mail.ProblemTexts(verifyWarnings),
+		WarningDetails: slices.Concat(shortages, verifyWarnings),
 		Unreachable:    m.disconnectedPeers(),
 		Hashes:         statehash.Report(m.fsm),
 	}
@@ -126,15 +131,16 @@ func (m *Member) localReport() api.MemberReport {
 
 	// SplitDetours has already returned a notice for a restart loop.
 	if m.inFlight.IsFlapping() && !m.inFlight.InRestartLoop() {
-		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
+		notices = append(notices, mail.Problemf("restarts", "", "keeps restarting").WithFixes(report.ShowCrashes))
 	}
 	// We ping other members to detect a dead host quickly. If one is connected
 	// but our pings fail, something like a firewall rule is probably blocking
 	// them.
 	for _, peer := range m.fsm.Settings().Members {
 		if slices.Contains(r.Connected, peer.ID) && m.hostDetector.IsBlocked(peer.ID) {
-			notices = append(notices, "cannot ping "+peer.Name+", so a host failure may go undetected until failover-after expires; "+
-				"make sure "+peer.Addr+" accepts two new connections per second from each member, each within half a second")
+			const text = "cannot ping %s, so a host failure may go undetected until failover-after expires; " +
+				"make sure %s accepts two new connections per second from each member, each within half a second"
+			notices = append(notices, mail.Problemf("blocked-pings", peer.Name, text, peer.Name, peer.Addr))
 		}
 	}
 	// Report a corrupt log or state. The suggested fix depends on the number of voters.
@@ -143,8 +149,8 @@ func (m *Member) localReport() api.MemberReport {
 	notices = append(notices, m.credentialNotices()...)
 	diskDelay := m.stores.ContentWrites.Latency()
 	// r.Notices already holds the greeter's notices, from memberStatus.
-	for _, text := range append(notices, report.DegradationNotices(m.queue, diskDelay)...) {
-		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
+	for _, p := range append(notices, report.DegradationNotices(m.queue, diskDelay)...) {
+		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, MemberProblem: p})
 	}
 
 	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), m.milters, m.smtpPorts, m.queue, diskDelay)

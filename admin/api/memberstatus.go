@@ -56,6 +56,8 @@ type MemberStatus struct {
 	Unusable []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
 	// files, settings and listeners that are broken, or would be after a restart
 	Faults []string `json:"faults,omitempty"`
+	// the same faults, each with its kind, subject and fixes; omitted by version 0.9.0
+	FaultDetails []mail.MemberProblem `json:"fault_details,omitempty"`
 
 	Notices []Notice `json:"notices,omitempty"` // unusual conditions that this member has observed in any member
 
@@ -97,7 +99,7 @@ const DiskUnknown = -1
 type Notice struct {
 	Member mail.MemberID `json:"id"`
 	Name   string        `json:"member"`
-	Text   string        `json:"text"`
+	mail.MemberProblem
 }
 
 // MemberReport is the report that each member gives the others about itself. It
@@ -129,6 +131,9 @@ type MemberReport struct {
 	// VerifyWarnings describes mailbox servers that give unusual replies to
 	// recipient verification.
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
+	// WarningDetails holds the Shortages and VerifyWarnings, each with its kind
+	// and subject. Version 0.9.0 neither sends nor reads it.
+	WarningDetails []mail.MemberProblem `json:"warning_details,omitempty"`
 	// Unreachable is how long the content replication connection to each member
 	// has been down. Connected members are omitted.
 	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`

@@ -190,6 +190,9 @@ type Check struct {
 	Name   CheckName `json:"name,omitempty"` // omitted if the member isn't accepting mail although all checks pass
 	OK     bool      `json:"ok"`
 	Reason string    `json:"reason,omitempty"` // why the check failed, or additional detail
+	// if the check has no name, the kind of problem, such as hung-disk
+	Kind    string `json:"kind,omitempty"`
+	Subject string `json:"subject,omitempty"` // what has that problem, such as a mail filter
 	// the resource that is running short, if any
 	Resource string `json:"resource,omitempty"`
 	// a command to fix a failed check or show more information

@@ -104,10 +104,9 @@ func countVotersWithSpace(members []api.MemberInfo) int {
 // state yet.
 func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Check, accepting []string) {
 	// c has no name if the cause isn't a readiness check, such as a mail filter
-	// that's down. The key then uses the words of its reason up to the first
-	// number, since numbers change.
+	// that's down. If it's from version 0.9.0, it has no kind either.
 	p := problem{
-		key:  member + ": " + cmp.Or(string(c.Name), stablePrefix(c.Reason)),
+		key:  memberKey(member, cmp.Or(string(c.Name), c.Kind, "refusal"), c.Subject),
 		text: member + ": " + c.Describe(),
 	}
 
@@ -143,11 +142,13 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 	case c.Name == api.CheckDisk && m.Witness:
 		p.fixes = append(p.fixes, e.adviseFullWitness(m)...)
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
-		p.fixes = append(p.fixes, e.adviseFullDisk(hostOf(m))...)
+		p.fixes = append(p.fixes, e.adviseFullDisk(e.processOf(m))...)
 	case causedByOtherDisk && !p.critical:
 		return // the member whose disk is full gets its own problem, with a fix
+	case c.Command != "":
+		p.fixes = append(p.fixes, e.processOf(m).adviseRunning("Show details", c.Command))
 	default:
-		p.fixes = append(p.fixes, advise("Show details", cmp.Or(c.Command, recentWarningsCommand)).on(hostOf(m)))
+		p.fixes = append(p.fixes, e.processOf(m).advise("Show details", showRecentWarnings))
 	}
 	e.add(p)
 }

@@ -37,6 +37,10 @@
 // A problem that stops delivery to certain databases can set stoppedDatabases
 // and stoppedSince instead, and its delivery answer is filled in from those.
 //
+// A member's own problems arrive as mail.MemberProblem values, whose kind and
+// subject make up the key. To suggest a command that operates on a member, use
+// its process (process.go), since a pod has no systemctl.
+//
 // An answer includes the time when it became true. If the state doesn't record
 // one, pass unknownStartTime to use the time when we saw the answer change.
 //

@@ -2,7 +2,6 @@ package status
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -235,26 +234,28 @@ func (e *evaluator) warnWithKey(key, text string, fixes ...fix) {
 	e.add(problem{key: key, text: text, fixes: fixes})
 }
 
-// warnForMember is like warnWithKey, for a problem that a member reported as
-// plain text. It derives the key from the text.
-func (e *evaluator) warnForMember(member, text string, fixes ...fix) {
-	e.warnWithKey(member+": "+stablePrefix(text), member+": "+text, fixes...)
+// warnForMember adds a problem that a member has reported about member m. It
+// suggests the problem's own fixes, followed by any others given.
+func (e *evaluator) warnForMember(m process, p mail.MemberProblem, others ...fix) {
+	e.warnWithKey(memberKey(m.name, p.Kind, p.Subject), m.name+": "+p.Text, append(m.adviseReported(p.Fixes), others...)...)
 }
 
-// stablePrefix derives an alert key from free-form text, such as an operating
-// system error. It returns the words before the first number, since counts and
-// ages change over time. For example, "disk stalled for 12s" becomes "disk
-// stalled for". An address with a port stays, since it tells listeners apart.
-func stablePrefix(text string) string {
-	words := strings.Fields(text)
-	isNumber := func(word string) bool {
-		addr, _ := netip.ParseAddrPort(word)
-		return word[0] >= '0' && word[0] <= '9' && !addr.IsValid()
+// memberKey returns the key that identifies a member's problem in alerts.
+func memberKey(member, kind, subject string) string {
+	return member + ": " + kind + phrase.Prefix(" ", subject)
+}
+
+// detailsOrTexts returns details, unless the report is from version 0.9.0 and
+// only has texts. Those may contain changing counts, so it identifies them by
+// the given kind and their position in the list.
+func detailsOrTexts(details []mail.MemberProblem, kind string, texts []string) []mail.MemberProblem {
+	if len(details) > 0 {
+		return details
 	}
-	if i := slices.IndexFunc(words, isNumber); i >= 0 {
-		words = words[:i]
+	for i, text := range texts {
+		details = append(details, mail.MemberProblem{Kind: kind, Subject: strconv.Itoa(i + 1), Text: text})
 	}
-	return strings.Join(words, " ")
+	return details
 }
 
 // maxActions limits the number of fixes shown in a status. The rest appear as
@@ -335,8 +336,12 @@ func (e *evaluator) chooseActions() (actions []api.Action) {
 		}
 	}
 
-	// Include every problem's best fix before any problem's second best.
 	lastResort = lastResort[:min(len(lastResort), 1)]
+	for _, last := range lastResort {
+		all = slices.DeleteFunc(all, func(c candidate) bool { return c.Command == last.Command && c.Host == last.Host })
+	}
+
+	// Include every problem's best fix before any problem's second best.
 	slices.SortStableFunc(all, func(a, b candidate) int { return a.rank - b.rank })
 	all = all[:min(len(all), maxActions-len(lastResort))]
 	slices.SortStableFunc(all, func(a, b candidate) int { return a.problem - b.problem })

@@ -291,8 +291,12 @@ func TestWorseProblemHasNewKey(t *testing.T) {
 			b.ReportReplication(command.DatabaseChange{Failures: n, Failed: []api.FailedMailbox{{Mailbox: mailbox, Error: "failed"}}})
 		}
 	}
-	faults := func(list ...string) func(*admintest.Boundary) {
-		return func(b *admintest.Boundary) { b.Member.Faults = list }
+	faults := func(listeners ...string) func(*admintest.Boundary) {
+		var list []mail.MemberProblem
+		for _, l := range listeners {
+			list = append(list, mail.Problemf("listener-closed", l, "SMTP listener %s is closed", l))
+		}
+		return func(b *admintest.Boundary) { b.Member.FaultDetails = list }
 	}
 	postfixDown := func(copy string) func(*admintest.Boundary) {
 		return func(b *admintest.Boundary) {
@@ -301,7 +305,7 @@ func TestWorseProblemHasNewKey(t *testing.T) {
 			b.ReportServer(copy, r)
 		}
 	}
-	const mx, submission = "SMTP listener 192.0.2.1:25 is closed", "SMTP listener 192.0.2.1:587 is closed"
+	const mx, submission = "192.0.2.1:25", "192.0.2.1:587"
 
 	for name, c := range map[string]struct {
 		before, after func(*admintest.Boundary)

@@ -462,7 +462,7 @@ func (e *evaluator) evaluateOverdueMail() {
 			delivery: answerNo(unknownStartTime, sentence(text)),
 			fixes: []fix{
 				advise("See which queues are delayed", listQueues),
-				advise("Check the members' logs", "journalctl -u mailraft -p warning"),
+				e.eachProcess().advise("Check the members' logs", showLog("-p warning")),
 			},
 		})
 	}

@@ -33,8 +33,8 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 
 	for i := range members {
 		m := &members[i]
-		e := evaluator{now: now} // collects only this member's problems
 		report := reports.ByMember[m.ID]
+		e := evaluator{Status: &api.Status{}, now: now} // collects only this member's problems
 		e.evaluateMember(&report.MemberStatus, m)
 		for _, p := range e.problems {
 			m.Problems = append(m.Problems, p.text)
@@ -68,17 +68,15 @@ func (e *evaluator) evaluateMemberReports() {
 // info describes the same member according to the replicated state, and
 // supplies the host on which to run any suggested commands.
 func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
-	host := hostOf(info)
+	proc := e.processOf(info)
+	proc.name = m.Name
 
-	// A notice can be about any member, so use n.Name rather than m.Name.
-	for _, n := range m.Notices {
-		e.warnForMember(n.Name, n.Text)
-	}
-	e.evaluateCertificates(m, host)
+	e.evaluateNotices(m)
+	e.evaluateCertificates(m, proc)
 
-	for _, fault := range m.Faults {
-		check := advise("Check the configuration on "+m.Name, "mailraft config check").on(host).withEffect("Shows the file and the error.")
-		e.warnForMember(m.Name, fault, check)
+	for _, fault := range detailsOrTexts(m.FaultDetails, "fault", m.Faults) {
+		check := proc.adviseRunning("Check the configuration on "+m.Name, "mailraft config check")
+		e.warnForMember(proc, fault, check.withEffect("Shows the file and the error."))
 	}
 
 	for _, milter := range m.Milters {
@@ -93,7 +91,7 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 				text: fmt.Sprintf("%s: milter %s (%s) has been unavailable for %s, so %s: %s",
 					m.Name, milter.Name, milter.Address, formatSpan(milter.UnreachableFor.Std()), effect, milter.Error),
 				headline: fmt.Sprintf("Mail filter %s is not responding, so %s.", milter.Name, effect),
-				fixes:    []fix{advise("Start the filter, or see why it is failing", recentWarningsCommand).on(host)},
+				fixes:    []fix{proc.advise("Start the filter, or see why it is failing", showRecentWarnings)},
 			})
 		}
 	}
@@ -101,13 +99,32 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	// A witness has no SMTP clients to throttle when it's short of resources.
 	// If its disk is full, evaluateAcceptance reports that.
 	if !info.Witness {
-		e.evaluatePressure(m, host)
-		e.evaluateSpace(m, host)
+		e.evaluatePressure(m, proc)
+		e.evaluateSpace(m, proc)
 	}
 
-	e.evaluateUnreadableContent(m, host)
-	e.evaluateUrgentScrub(m, host)
-	e.evaluateCorruption(m, host)
+	e.evaluateUnreadableContent(m, proc)
+	e.evaluateUrgentScrub(m, proc)
+	e.evaluateCorruption(m, proc)
+}
+
+// evaluateNotices reports the notices in m, which can be about any member, or
+// about a host that hasn't joined.
+func (e *evaluator) evaluateNotices(m *api.MemberStatus) {
+	counts := map[string]int{} // by the name of the member concerned
+	for _, n := range m.Notices {
+		if n.Kind == "" { // from version 0.9.0; see detailsOrTexts
+			counts[n.Name]++
+			n.Kind, n.Subject = "notice", fmt.Sprintf("%d from %s", counts[n.Name], m.Name)
+		}
+
+		about := api.MemberInfo{ID: n.Member}
+		if i := slices.IndexFunc(e.Members, func(x api.MemberInfo) bool { return x.ID == n.Member }); i >= 0 {
+			about = e.Members[i]
+		}
+		about.Name = n.Name
+		e.warnForMember(e.processOf(&about), n.MemberProblem)
+	}
 }
 
 // milterEffects describes what happens to mail while a milter (mail filter) is
@@ -121,10 +138,10 @@ var milterEffects = map[string]string{
 // evaluateCertificates reports certificates that have expired or are about to.
 // It covers both the member certificate, used within the cluster, and those
 // presented to SMTP clients, which may also not be valid yet.
-func (e *evaluator) evaluateCertificates(m *api.MemberStatus, host string) {
+func (e *evaluator) evaluateCertificates(m *api.MemberStatus, proc process) {
 	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(e.now) < certWarnPeriod {
 		e.warn(fmt.Sprintf("%s: member certificate expires at %s", m.Name, m.CertNotAfter),
-			advise("See why "+m.Name+" could not renew it", "journalctl -u mailraft -p warning -g certificate").on(host))
+			proc.advise("See why "+m.Name+" could not renew it", showLog("-p warning -g certificate")))
 	}
 
 	for _, c := range m.SMTPCerts {
@@ -134,7 +151,7 @@ func (e *evaluator) evaluateCertificates(m *api.MemberStatus, host string) {
 				headline:   fmt.Sprintf("The SMTP certificate on %s is not valid yet. Clients that verify it will not send mail.", m.Name),
 				acceptance: answerDegraded(unknownStartTime, "Clients that verify certificates will not send mail to "+m.Name+"."),
 				fixes: []fix{advise("Check its dates and the clock, and restore the previous certificate if necessary",
-					"openssl x509 -noout -subject -dates -in", c.File).on(host)},
+					"openssl x509 -noout -subject -dates -in", c.File).on(proc.host)},
 			})
 			continue
 		}
@@ -152,8 +169,8 @@ func (e *evaluator) evaluateCertificates(m *api.MemberStatus, host string) {
 			headline: fmt.Sprintf("The SMTP certificate on %s expires in %s.", m.Name, formatSpan(left)),
 			fixes: []fix{
 				advise("Renew the certificate, for example with certbot", "certbot renew").
-					on(host).withEffect("mailraft will load the new file automatically."),
-				advise("Or inspect the certificate", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(host),
+					on(proc.host).withEffect("mailraft will load the new file automatically."),
+				advise("Or inspect the certificate", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(proc.host),
 			},
 		}
 
@@ -167,7 +184,7 @@ func (e *evaluator) evaluateCertificates(m *api.MemberStatus, host string) {
 }
 
 // evaluatePressure reports back pressure and the resource causing it.
-func (e *evaluator) evaluatePressure(m *api.MemberStatus, host string) {
+func (e *evaluator) evaluatePressure(m *api.MemberStatus, proc process) {
 	// The member's overall level is that of its scarcest resource.
 	level := m.Pressure.Level
 	i := slices.IndexFunc(m.Pressure.Resources, func(r api.Resource) bool { return r.Level == level })
@@ -193,11 +210,11 @@ func (e *evaluator) evaluatePressure(m *api.MemberStatus, host string) {
 	case api.ResourceDisk:
 		p.text += fmt.Sprintf(" free (%s threshold: %s)", level, r.FormatAmount(limit))
 		p.headline = fmt.Sprintf("The disk on %s is nearly full (%s free), so %s.", m.Name, amount, effect)
-		p.fixes = e.adviseFullDisk(host)
+		p.fixes = e.adviseFullDisk(proc)
 	case api.ResourceMemory:
 		p.text += fmt.Sprintf(" in use (%s threshold: %s)", level, r.FormatAmount(limit))
 		p.headline = fmt.Sprintf("%s is using %s of memory, so %s.", m.Name, amount, effect)
-		p.fixes = []fix{advise("See what is using the memory", "systemd-cgtop --order=memory").on(host)}
+		p.fixes = []fix{proc.advise("See what is using the memory", showMemory)}
 	default: // queue length
 		p.text += fmt.Sprintf(" (%s threshold: %s)", level, r.FormatAmount(limit))
 		p.headline = fmt.Sprintf("The queue is too long (%s), so %s.", amount, effect)
@@ -210,7 +227,7 @@ func (e *evaluator) evaluatePressure(m *api.MemberStatus, host string) {
 // during its scrub. They aren't known to be corrupt, so the member doesn't
 // replace them. They aren't known to be intact either, so another disk may hold
 // the only good copy.
-func (e *evaluator) evaluateUnreadableContent(m *api.MemberStatus, host string) {
+func (e *evaluator) evaluateUnreadableContent(m *api.MemberStatus, proc process) {
 	if m.Scrub.Unchecked == 0 {
 		return
 	}
@@ -223,8 +240,8 @@ func (e *evaluator) evaluateUnreadableContent(m *api.MemberStatus, host string) 
 		protection: answerDegraded(unknownStartTime,
 			m.Name+" cannot read some messages. Do not erase another member's disk until this is fixed."),
 		fixes: []fix{
-			advise("Find the unreadable files and fix the cause", "journalctl -u mailraft -g corrupt").
-				on(host).withEffect("The check will be retried automatically."),
+			proc.advise("Find the unreadable files and fix the cause", showLog("-g corrupt")).
+				withEffect("The check will be retried automatically."),
 		},
 	})
 }
@@ -232,7 +249,7 @@ func (e *evaluator) evaluateUnreadableContent(m *api.MemberStatus, host string) 
 // evaluateUrgentScrub reports that a member is verifying all its content after
 // finding corruption. Until it finishes, its disk doesn't count as a copy of
 // any message.
-func (e *evaluator) evaluateUrgentScrub(m *api.MemberStatus, host string) {
+func (e *evaluator) evaluateUrgentScrub(m *api.MemberStatus, proc process) {
 	if !m.Scrub.Urgent {
 		return
 	}
@@ -242,17 +259,15 @@ func (e *evaluator) evaluateUrgentScrub(m *api.MemberStatus, host string) {
 		headline: m.Name + " found corruption on its disk and is checking all its messages.",
 		protection: answerDegraded(m.Scrub.LastDamageTime,
 			"More messages may be corrupt on "+m.Name+". Do not erase another member's disk until the check finishes."),
-		fixes: []fix{checkDiskErrors.on(host)},
+		fixes: []fix{proc.advise("Check for disk errors", showDiskErrors)},
 	})
 }
-
-var checkDiskErrors = advise("Check for disk errors", "journalctl --dmesg --priority=err")
 
 // evaluateCorruption reports corrupt content on a member's disk. The member
 // restores the content from other members, but the disk may corrupt more, so
 // the warning remains for corruptionWarnPeriod even if everything has been
 // repaired.
-func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
+func (e *evaluator) evaluateCorruption(m *api.MemberStatus, proc process) {
 	unrepaired := m.Refill.Unrepaired
 	isRecent := m.Scrub.LastDamageTime != 0 && e.now.Sub(m.Scrub.LastDamageTime) <= corruptionWarnPeriod
 	if unrepaired <= 0 && !isRecent {
@@ -281,7 +296,7 @@ func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
 		headline:   fmt.Sprintf("The disk on %s has corrupted some messages. %s", m.Name, state),
 		protection: protection,
 		fixes: []fix{
-			checkDiskErrors.on(host),
+			proc.advise("Check for disk errors", showDiskErrors),
 			adviseReplacing("If you find any, replace the disk and the member", m.Name),
 		},
 	})

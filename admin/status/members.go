@@ -35,10 +35,7 @@ import (
 // Looking up a member that hasn't responded in e.reports yields an empty
 // report, which has no lease and accepts no mail.
 
-const (
-	restartCommand        = "systemctl restart mailraft" // also works if the process is hung
-	recentWarningsCommand = "journalctl -u mailraft -p warning --since -10min"
-)
+const restartCommand = "systemctl restart mailraft" // also works if the process is hung
 
 // adviseAddingMember suggests adding a member to the cluster.
 func adviseAddingMember(label string) fix {
@@ -382,7 +379,7 @@ func (e *evaluator) reportNoLeader() {
 			"An election takes seconds, or a minute if a member has been down for a long time.",
 		acceptance: answerNo(unknownStartTime, sendersRetryText),
 		delivery:   answerNo(unknownStartTime, "Accepted mail is queued on disk until a leader is elected."),
-		fixes:      []fix{advise("If it takes longer, check the log", recentWarningsCommand).on(hostOf(&e.selfInfo))},
+		fixes:      []fix{e.processOf(&e.selfInfo).advise("If it takes longer, check the log", showRecentWarnings)},
 	})
 }
 
@@ -498,19 +495,20 @@ func (e *evaluator) isKnownRunning(m *api.MemberInfo) bool {
 // known to be running, a restart won't help, so it suggests checking the
 // network instead.
 func (e *evaluator) adviseRestart(m *api.MemberInfo) fix {
+	proc := e.processOf(m)
 	if e.isKnownRunning(m) {
 		label := m.Name + " is running; check the network and firewall between it and the other members"
-		return advise(label, recentWarningsCommand).on(hostOf(m))
+		return proc.advise(label, showRecentWarnings)
 	}
 
-	if e.reports[e.Member.ID].IsPod {
+	if proc.isPod {
 		return advise("Get pod "+m.Name+" running", "kubectl describe pod", m.Name).
 			withEffect("This shows why Kubernetes hasn't restarted it. Once it runs, it will catch up automatically.")
 	}
 
 	command := restartCommand
-	if own := e.reports[e.Member.ID]; own.IsStandalone { // systemd didn't start the local member, so it probably didn't start m either
-		command = phrase.ShellCommand("mailraft serve --config", cmp.Or(own.ConfigFiles[m.ID], "FILE"))
+	if proc.isStandalone {
+		command = phrase.ShellCommand("mailraft serve --config", cmp.Or(e.reports[e.Member.ID].ConfigFiles[m.ID], "FILE"))
 	}
 	effect := "It will catch up automatically."
 	if m.Role == api.RoleNonVoter { // a new member only becomes a voter once the leader has reached it
@@ -520,13 +518,13 @@ func (e *evaluator) adviseRestart(m *api.MemberInfo) fix {
 }
 
 // evaluateMembers reports members that are dead or unresponsive. It also passes
-// on the warnings that members supply as text, about shortages of resources
+// on the warnings that members supply, about shortages of resources
 // such as SMTP sessions and about unusual replies to recipient verification.
 func (e *evaluator) evaluateMembers() {
 	for i := range e.Members {
 		m := &e.Members[i]
-		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
-			e.warnForMember(m.Name, text)
+		for _, p := range detailsOrTexts(e.reports[m.ID].WarningDetails, "warning", slices.Concat(m.Shortages, m.VerifyWarnings)) {
+			e.warnForMember(e.processOf(m), p)
 		}
 
 		// RoleVoter excludes the leader.

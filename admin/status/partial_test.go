@@ -121,7 +121,8 @@ func TestExpiringPeersAreReported(t *testing.T) {
 	j.evaluateBoundary()
 	var got []string
 	for _, p := range j.problems {
-		got = append(got, stablePrefix(p.text)+" / "+p.fixes[len(p.fixes)-1].Command)
+		text, _, _ := strings.Cut(p.text, " 20") // omit the date
+		got = append(got, text+" / "+p.fixes[len(p.fixes)-1].Command)
 	}
 	want := []string{
 		"client unused: certificate expires at / mailraft boundary client remove unused",

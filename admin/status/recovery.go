@@ -68,7 +68,9 @@ func (e *evaluator) reportLeftOut() {
 		protection: answerUnknown("Do not erase the disk on " + self + ". It may have the only copy of some mail."),
 		fixes: []fix{advise("On the recovered member, create a token to rejoin "+self, "mailraft boundary token --replace", self).
 			withEffect("Then follow " + rejoinGuide + ".")},
-		lastResort: []fix{advise("Only if the recovery was a mistake", "mailraft boundary reinstate --help").on(hostOf(&e.selfInfo))},
+		lastResort: []fix{
+			e.processOf(&e.selfInfo).adviseRunning("Only if the recovery was a mistake", "mailraft boundary reinstate --help"),
+		},
 	})
 }
 

@@ -51,7 +51,7 @@ func loadLargestClients(v *tables.View, reports api.Reports) []tables.Stored {
 // clients or from all untrusted ones. If it's deferring all mail, that's
 // reported as back pressure instead. host is m's host, where the suggested
 // commands must be run.
-func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
+func (e *evaluator) evaluateSpace(m *api.MemberStatus, proc process) {
 	space := diskSpace(m)
 	isAccepted := func(s tables.Stored) bool { return !space.ShouldDefer(s.Client, s.Bytes) }
 	deferred := slices.DeleteFunc(slices.Clone(e.largestClients), isAccepted)
@@ -79,7 +79,7 @@ func (e *evaluator) evaluateSpace(m *api.MemberStatus, host string) {
 		text:       key + phrase.Prefix(": ", describeClients(deferred)),
 		headline:   headline,
 		acceptance: answerDegraded(unknownStartTime, headline),
-		fixes:      e.adviseFullDisk(host),
+		fixes:      e.adviseFullDisk(proc),
 	})
 }
 
@@ -122,9 +122,17 @@ func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {
 // showDisks includes inodes because a disk that has run out of them counts as full.
 const showDisks = "df -h --output=target,size,avail,iavail"
 
-func (e *evaluator) adviseFullDisk(host string) []fix {
-	fixes := []fix{advise("Check disk usage and delete unrelated files", showDisks).
-		on(host).withEffect("Mail will be accepted again within seconds.")}
+var freeSpace = task{
+	systemd: fix{Command: showDisks, Effect: "Mail will be accepted again within seconds."},
+	pod: fix{
+		Label:   "Expand the pod's volume",
+		Command: "kubectl describe pod",
+		Effect:  "Shows its volume claim. Raise the claim's size with kubectl edit pvc.",
+	},
+}
+
+func (e *evaluator) adviseFullDisk(proc process) []fix {
+	fixes := []fix{proc.advise("Check disk usage and delete unrelated files", freeSpace)}
 
 	if len(e.largestClients) > 0 {
 		largest := e.largestClients[0].Client.Name
@@ -135,11 +143,7 @@ func (e *evaluator) adviseFullDisk(host string) []fix {
 	}
 
 	// A database's mail is retained past the hold time during and after an outage.
-	var retained []api.OutageRetention
-	if e.Status != nil { // SafetyNet is in the embedded Status, which is nil when Members evaluates one report on its own
-		retained = e.SafetyNet.Retained
-	}
-	for _, kept := range retained {
+	for _, kept := range e.SafetyNet.Retained {
 		fixes = append(fixes,
 			advise("Or purge the mail retained for an outage of "+kept.Database, "mailraft safetynet purge --retained", kept.Database).
 				withEffect("Requires confirmation, because a restore may need this mail. A shorter hold time alone doesn't release it."))

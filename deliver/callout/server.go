@@ -196,26 +196,28 @@ func (a anomaly) is(res result) bool { return a.res == res && time.Since(a.seen)
 // every address in a domain, rejects previously accepted recipients, or keeps
 // giving inconclusive replies. A problem is dropped once it hasn't been seen
 // for existsTTL.
-func (v *Verifier) Problems() (list []string) {
+func (v *Verifier) Problems() (list []mail.MemberProblem) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
 	for _, addr := range slices.Sorted(maps.Keys(v.servers)) {
 		s := v.servers[addr]
 		if domains := s.describeDomains(exists); domains != "" {
-			list = append(list, fmt.Sprintf("the server for %s (%s) accepts every address in %s, "+
+			list = append(list, mail.Problemf("accepts-every-address", addr, "the server for %s (%s) accepts every address in %s, "+
 				"so mail to nonexistent users causes bounces; configure it to reject unknown recipients at RCPT",
 				s.destination, addr, domains))
 		}
 
 		persistent := !s.inconclusiveSince.IsZero() && s.lastInconclusive.Sub(s.inconclusiveSince) >= problemThreshold
 		if domains := s.describeDomains(missing); domains != "" {
-			list = append(list, fmt.Sprintf("the server for %s (%s) is rejecting previously accepted recipients in %s, "+
-				"so their mail is deferred; check its user database",
+			list = append(list, mail.Problemf("rejects-known-recipients", addr,
+				"the server for %s (%s) is rejecting previously accepted recipients in %s, "+
+					"so their mail is deferred; check its user database",
 				s.destination, addr, domains))
 		} else if persistent && time.Since(s.lastInconclusive) < existsTTL {
-			list = append(list, fmt.Sprintf("recipient verification with the server for %s (%s) has been inconclusive for %s, "+
-				"so mail for new recipients is deferred: %s",
+			list = append(list, mail.Problemf("inconclusive-verification", addr,
+				"recipient verification with the server for %s (%s) has been inconclusive for %s, "+
+					"so mail for new recipients is deferred: %s",
 				s.destination, addr, mail.FormatDuration(time.Since(s.inconclusiveSince).Truncate(time.Second)), s.problem))
 		}
 	}

@@ -208,7 +208,7 @@ func TestServerIsDown(t *testing.T) {
 		wantReply(t, v, "bob@asked.example", reply.NotVerified.Reply())
 		time.Sleep(problemThreshold)
 		wantRcpt(t, v, "bob@asked.example", 450)
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "connection refused") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0].Text, "connection refused") {
 			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { s.down = false })
@@ -247,7 +247,7 @@ func TestServerHasLostItsUsers(t *testing.T) {
 		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
 		wantReply(t, v, "carol@asked.example", reply.NotVerified.Reply()) // no member knows that she exists
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "rejecting previously accepted recipients in asked.example") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0].Text, "rejecting previously accepted recipients in asked.example") {
 			t.Errorf("unexpected problems: %q", p)
 		}
 		synctest.Sleep(24 * time.Hour)
@@ -274,7 +274,7 @@ func TestNoRecipientIsKnown(t *testing.T) {
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
 		time.Sleep(problemThreshold)
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "not accepted any other recipient, even postmaster") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0].Text, "not accepted any other recipient, even postmaster") {
 			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { s.replies = good })
@@ -393,7 +393,7 @@ func TestServerStartsAcceptingEverything(t *testing.T) {
 		if len(s.known) != 1 {
 			t.Errorf("%d made-up recipients were shared", len(s.known)-1)
 		}
-		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "accepts every address in asked.example") {
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0].Text, "accepts every address in asked.example") {
 			t.Errorf("unexpected problems: %q", p)
 		}
 		s.set(func() { s.replies = good })

@@ -69,7 +69,7 @@ func TestDamagedDisk(t *testing.T) {
 	b.audit(s.Ledger)
 	b.checkSameState()
 	for _, seen := range b.Members {
-		b.awaitAdvice(seen, "The disk on m3 has corrupted some messages. Those found so far have been restored from other members.", "journalctl --dmesg --priority=err")
+		b.awaitAdvice(seen, "The disk on m3 has corrupted some messages. Those found so far have been restored from other members.", "dmesg")
 	}
 
 	damageLog := func() {

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/admin/api"
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
 )
@@ -147,11 +148,12 @@ func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
 			b.startMember(m)
 		}
 		line, _ := b.CLIOn(b.ctx, m, "check")
-		if strings.Contains(line, "this member's identity is corrupt") && strings.Contains(line, replace) {
+		st, err := b.Status(b.ctx, m)
+		suggestsReplacing := slices.ContainsFunc(st.Actions, func(a api.Action) bool { return a.Command == replace })
+		if strings.Contains(line, "this member's identity is corrupt") && suggestsReplacing {
 			remedy = line
 			return nil
 		}
-		st, err := b.Status(b.ctx, m)
 		isRead := st.Member.Scrub.Finished > began && !st.Member.Refill.IsPending()
 		if err != nil || !isRead || len(slices.DeleteFunc(st.Reasons, isHarmless)) > 0 {
 			return fmt.Errorf("%s (%v)", line, err)

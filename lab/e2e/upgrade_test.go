@@ -107,7 +107,7 @@ func TestDivergedMemberIsDetectedAndReplaced(t *testing.T) {
 		return err
 	})
 	b.restartWith(m2, exe)
-	b.awaitAdvice(b.Members[0], "The state on m2 differs from m1, m3", "systemctl stop mailraft")
+	b.awaitAdvice(b.Members[0], "The state on m2 differs from m1, m3", "kill PID")
 	if out, err := b.CLI(b.ctx, "check"); err == nil {
 		t.Errorf("check did not fail: %s", out)
 	}

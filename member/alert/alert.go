@@ -257,7 +257,7 @@ func (a *Alerter) Check() error {
 	if a.unsent.Load() < maxUnsent || failure == nil || !a.isEnabled() {
 		return nil
 	}
-	return fmt.Errorf("alerts cannot be sent: %s; fix alert-address or alert-command, then run: mailraft config test-alert", *failure)
+	return fmt.Errorf("alerts cannot be sent: %s; fix alert-address or alert-command", *failure)
 }
 
 // Deliver sends m to this member's destinations and reports whether it got

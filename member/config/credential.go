@@ -14,6 +14,7 @@ import (
 
 	"mailraft/deliver/oauth"
 	"mailraft/deliver/remote"
+	"mailraft/internal/mail"
 )
 
 // Credential is the login for a next hop: a user with a password or an OAuth
@@ -83,13 +84,14 @@ func (c Credential) check() error {
 
 // ExpiryWarnings describes the client certificates that will expire within two
 // weeks. Short-lived ones are only included in the last quarter of their lifetime.
-func (d *Deliver) ExpiryWarnings() (warnings []string) {
+func (d *Deliver) ExpiryWarnings() (warnings []mail.MemberProblem) {
 	for _, name := range slices.Sorted(maps.Keys(d.Credentials)) {
 		if login, _ := d.Credentials[name].load(); login.Certificate != nil {
 			leaf := login.Certificate.Leaf
 			if time.Until(leaf.NotAfter) < min(14*24*time.Hour, leaf.NotAfter.Sub(leaf.NotBefore)/4) {
 				const text = "the client certificate in %s expires on %s; renew it"
-				warnings = append(warnings, fmt.Sprintf(text, d.Credentials[name].TLSCert, leaf.NotAfter.Format(time.DateOnly)))
+				file := d.Credentials[name].TLSCert
+				warnings = append(warnings, mail.Problemf("client-certificate", file, text, file, leaf.NotAfter.Format(time.DateOnly)))
 			}
 		}
 	}

@@ -72,15 +72,21 @@ func (d *Deliver) complete() error {
 // expired certificate, or if an IMAP login's password or CA file can't be read.
 // The member can still run.
 func (d *Deliver) Check() error {
+	_, err := d.FindUnusable()
+	return err
+}
+
+// FindUnusable is like [Deliver.Check], but also names the setting at fault.
+func (d *Deliver) FindUnusable() (setting string, err error) {
 	for _, name := range slices.Sorted(maps.Keys(d.Credentials)) {
 		if err := d.Credentials[name].check(); err != nil {
-			return fmt.Errorf("deliver.credential.%s: %w", name, err)
+			return "deliver.credential." + name, fmt.Errorf("deliver.credential.%s: %w", name, err)
 		}
 	}
 	for _, c := range d.IMAP {
 		if _, err := c.readLogin(); err != nil {
-			return fmt.Errorf("deliver.imap: %w", err)
+			return "deliver.imap", fmt.Errorf("deliver.imap: %w", err)
 		}
 	}
-	return nil
+	return "", nil
 }

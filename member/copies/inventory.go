@@ -2,7 +2,6 @@ package copies
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -90,10 +89,10 @@ func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string)
 // IMAPFaults describes each healthy copy that this member is unable to query
 // over IMAP. Resubmissions to such a copy wait up to inventory.MaxWait for IMAP
 // to recover, and are then delivered unchecked.
-func (in *Inventories) IMAPFaults() (faults []string) {
+func (in *Inventories) IMAPFaults() (faults []mail.MemberProblem) {
 	for _, c := range in.imapCopies() {
 		if err := in.Reader.Failure(c.IMAP); err != nil {
-			faults = append(faults, fmt.Sprintf("cannot check copy %s of %s for existing messages, "+
+			faults = append(faults, mail.Problemf("imap", c.database+"/"+c.Name, "cannot check copy %s of %s for existing messages, "+
 				"so resubmitted mail will be delayed by %s and may be duplicated: %v",
 				c.Name, c.database, mail.FormatDuration(inventory.MaxWait), err))
 		}

@@ -238,11 +238,12 @@ func (id *Identity) ExpireHealing(c *config.Config) error {
 // healing in the last 24 hours, each with a suggested fix. The fix depends on
 // the number of voters in the cluster, because a member can only heal if the
 // others have a quorum without it.
-func (id *Identity) DescribeDamage(voters int) (notices []string) {
-	replace := phrase.ShellCommand("mailraft boundary token --replace", id.Name)
+func (id *Identity) DescribeDamage(voters int) (notices []mail.MemberProblem) {
 	if h, _ := id.LastHealing(); h.isRecent(24 * time.Hour) {
-		notices = append(notices, fmt.Sprintf("repaired its corrupt log or state at %s (%s); "+
-			`if "journalctl --dmesg --priority=err" shows disk errors, replace the disk and the member: %s`, h.At, h.Damage, replace))
+		repaired := mail.Problemf("repaired-state", "", "repaired its corrupt log or state at %s (%s)", h.At, h.Damage)
+		notices = append(notices, repaired.WithFixes(
+			mail.Fix{Label: "Check for disk errors", Task: mail.TaskShowDiskErrors},
+			ReplaceFix("If you find any, replace the disk and the member", id.Name)))
 	}
 
 	damage := id.KnownDamage()
@@ -251,19 +252,36 @@ func (id *Identity) DescribeDamage(voters int) (notices []string) {
 	}
 
 	var hint string
+	var fixes []mail.Fix
 	switch reason := id.CheckCanHeal(); {
 	case voters == 1:
-		hint = `it is the only voter, so it cannot repair itself; run "mailraft snapshot save FILE", stop the member, ` +
-			`move its data directory aside, run "mailraft snapshot restore FILE" with this backup or an older one, and salvage its mail`
+		hint = "it is the only voter, so it cannot repair itself; save a backup, stop the member, " +
+			"move its data directory aside, restore this backup or an older one, and salvage its mail"
+		fixes = []mail.Fix{
+			{Label: "Save a backup", Task: mail.TaskRun, Command: "mailraft snapshot save FILE"},
+			{Label: "Once the data directory is moved aside, restore it", Task: mail.TaskRun, Command: "mailraft snapshot restore FILE"},
+		}
 	case voters == 2:
-		hint = `automatic repair is impossible with only two voters; stop both and run "mailraft boundary recover" on the other one; ` +
-			"then rejoin this member with an empty data directory and salvage its mail: " + replace
+		hint = "automatic repair is impossible with only two voters; stop both and recover the cluster on the other one; " +
+			"then rejoin this member with an empty data directory and salvage its mail"
+		fixes = []mail.Fix{
+			{Label: "See how to recover the cluster on the other member", Command: "mailraft boundary recover --help"},
+			ReplaceFix("After the recovery, rejoin "+id.Name, id.Name),
+		}
 	case reason != nil:
-		hint = fmt.Sprintf("%v; replace it and salvage its mail: %s", reason, replace)
+		hint = fmt.Sprintf("%v; replace it and salvage its mail", reason)
+		fixes = []mail.Fix{ReplaceFix("Replace "+id.Name, id.Name)}
 	case id.RecentlyRestartedToHeal():
-		hint = "it will retry within an hour (see its log for the cause); if this persists, replace it and salvage its mail: " + replace
+		hint = "it will retry within an hour (see its log for the cause); if this persists, replace it and salvage its mail"
+		fixes = []mail.Fix{ReplaceFix("If the next attempt fails, replace "+id.Name, id.Name)}
 	default:
 		hint = "it will repair itself once the other members have a quorum without it; start any that are down"
 	}
-	return append(notices, fmt.Sprintf("could not repair its corrupt log or state (%v); %s", damage, hint))
+	p := mail.Problemf("corrupt-state", "", "could not repair its corrupt log or state (%v); %s", damage, hint)
+	return append(notices, p.WithFixes(fixes...))
+}
+
+// ReplaceFix returns a fix that replaces the named member.
+func ReplaceFix(label, member string) mail.Fix {
+	return mail.Fix{Label: label, Command: phrase.ShellCommand("mailraft boundary token --replace", member)}
 }

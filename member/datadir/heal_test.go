@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -17,7 +18,7 @@ func TestCorruptionAdviceDependsOnVoterCount(t *testing.T) {
 	id.RecordDamage(raftlog.ErrDamaged)
 
 	for voters, want := range map[int]string{1: "mailraft snapshot restore", 2: "mailraft boundary recover", 3: "will repair itself"} {
-		if notice := strings.Join(id.DescribeDamage(voters), "\n"); !strings.Contains(notice, want) {
+		if notice := fmt.Sprint(id.DescribeDamage(voters)); !strings.Contains(notice, want) {
 			t.Errorf("with %d voters, %q is missing from %q", voters, want, notice)
 		}
 	}

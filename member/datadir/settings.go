@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"mailraft/internal/files"
+	"mailraft/internal/mail"
 	"mailraft/member/config"
 )
 
@@ -50,10 +51,10 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	return c, err
 }
 
-// CheckConfigFile returns a warning if the configuration file on disk would
-// cause a problem at the next restart, or has been fixed but not yet reloaded.
-// Otherwise it returns "". c is the running configuration.
-func CheckConfigFile(c *config.Config, id *Identity) string {
+// CheckConfigFile returns a problem if the configuration file on disk would
+// cause trouble at the next restart, or has been fixed but not yet reloaded.
+// Otherwise it returns the zero value. c is the running configuration.
+func CheckConfigFile(c *config.Config, id *Identity) mail.MemberProblem {
 	// changed is always true if c is the fallback, even if the file now matches it.
 	next, changed, err := c.LoadChanged()
 	if errors.Is(err, config.ErrNoMember) { // its advice is for a new host
@@ -61,13 +62,13 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 	}
 	if err != nil {
 		if _, savedErr := LoadSavedConfig(c.File()); savedErr != nil {
-			return fmt.Sprintf("the configuration file is invalid and the member will fail to restart: %v; fix it, or restore it from %s",
-				err, c.Path(fileConfig))
+			return mail.Problemf("config-blocks-restart", "",
+				"the configuration file is invalid and the member will fail to restart: %v; fix it, or restore it from %s", err, c.Path(fileConfig))
 		}
-		return fmt.Sprintf("the configuration file is invalid, so the last valid version is in use: %v", err)
+		return mail.Problemf("config-invalid", "", "the configuration file is invalid, so the last valid version is in use: %v", err)
 	}
 	if !changed {
-		return ""
+		return mail.MemberProblem{}
 	}
 
 	// A new data directory must contain an identity. In the same directory, the
@@ -78,17 +79,18 @@ func CheckConfigFile(c *config.Config, id *Identity) string {
 		err = id.CheckName(&next)
 	}
 	if err != nil {
-		return fmt.Sprintf("the configuration file has changed and the member will fail to restart: %v", err)
+		return mail.Problemf("config-blocks-restart", "", "the configuration file has changed and the member will fail to restart: %v", err)
 	}
 
 	if err := next.Check(); err != nil {
-		return fmt.Sprintf("the configuration file has changed and refers to an unusable file: %v", err)
+		return mail.Problemf("config-unusable-file", "", "the configuration file has changed and refers to an unusable file: %v", err)
 	}
 	if err := next.CheckAddresses(); err != nil {
-		return fmt.Sprintf("the configuration file has changed and refers to an unusable address: %v", err)
+		return mail.Problemf("config-unusable-address", "", "the configuration file has changed and refers to an unusable address: %v", err)
 	}
 	if c.IsFallback {
-		return "the configuration file was unusable at startup, so the last valid version is in use; run: systemctl reload mailraft"
+		return mail.Problemf("config-fallback", "", "the configuration file was unusable at startup, so the last valid version is in use").
+			WithFixes(mail.Fix{Label: "Load the corrected file", Task: mail.TaskReload})
 	}
-	return ""
+	return mail.MemberProblem{}
 }

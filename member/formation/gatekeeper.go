@@ -209,31 +209,36 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 	for _, a := range s {
 		// The survey may be from just before the host joined.
 		isUp := slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return m.InService() && m.Name == a.name })
-		var text string
+		var kind, text string
 		switch r := a.report; {
 		case errors.Is(a.err, enroll.ErrWrongSecret):
+			kind = "wrong-join-secret"
 			text = fmt.Sprintf("compared with %s, %v", self.Name, enroll.ErrWrongSecret)
 		case r.Waiting != "" && !isUp:
+			kind = "waiting-to-join"
 			text = "is waiting to become a member: " + r.Waiting
 		case r.Boundary != "" && r.Boundary != self.Boundary:
+			kind = "foreign-disk"
 			text = fmt.Sprintf("its disk belongs to cluster %s, but %s's belongs to cluster %s; stop the host that has the wrong disk",
 				r.Boundary, self.Name, self.Boundary)
 		case g.wasLeftBehind(r.Member):
 			// It can't find that out for itself if it left before applying the list of voters.
+			kind = "left-behind"
 			text = fmt.Sprintf("the cluster has continued without its disk (member %s); stop the host that has the wrong disk, "+
 				"then mount the right one or move the contents of its data directory elsewhere", r.Member)
 		default:
 			continue
 		}
-		notices = append(notices, api.Notice{Name: a.name, Text: strings.Map(blankControl, text)})
+		notices = append(notices, api.Notice{Name: a.name, Kind: kind, Text: strings.Map(blankControl, text)})
 	}
 
 	for _, m := range settings.Members {
 		isExpected := slices.ContainsFunc(s, func(a answer) bool { return tables.SameName(a.name, m.Name) })
 		if !isExpected && settings.IsVoter(m.ID) && !m.Leaving && !m.IsRetired() {
 			remove := phrase.ShellCommand("mailraft boundary remove", m.Name)
-			text := "is a voter, but isn't in cluster.members; list it there, or run: " + remove
-			notices = append(notices, api.Notice{Member: m.ID, Name: m.Name, Text: text})
+			p := mail.Problemf("unexpected-voter", "", "is a voter, but isn't in cluster.members; list it there, or remove it").
+				WithFixes(mail.Fix{Label: "If " + m.Name + " is no longer needed, remove it", Command: remove})
+			notices = append(notices, api.Notice{Member: m.ID, Name: m.Name, MemberProblem: p})
 		}
 	}
 	return notices

@@ -13,7 +13,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"mailraft/admin/api"
 	"mailraft/cluster"
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
@@ -83,8 +82,8 @@ type Greeter struct {
 	lastLeaseSinceStart atomic.Int64         // when we last held a lease, in nanoseconds since started; zero if never
 
 	mu     sync.Mutex
-	peers  map[mail.MemberID]peer   // result of the last handshake with each member
-	clones map[api.Notice]time.Time // when each clone was last rejected, keyed by its status notice
+	peers  map[mail.MemberID]peer // result of the last handshake with each member
+	clones map[clone]time.Time    // when each clone was last rejected
 
 	// startupChecked is set once this process has heard from enough voters; see
 	// startupCheckPassed.
@@ -150,7 +149,7 @@ func (p peer) mutuallyAccepted() bool { return p.theirDenial == "" && p.ourDenia
 // New returns a Greeter, restoring any condition saved in the data directory.
 // The member can't vote until [Greeter.Run] has checked with the other voters.
 func New(c Config) *Greeter {
-	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[api.Notice]time.Time{}}
+	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[clone]time.Time{}}
 	_, _ = rand.Read(g.processID[:])
 	g.condition = readCondition(c.Identity)
 	g.missingFrom = readPossibleLoss(c.Identity)

@@ -72,36 +72,44 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 // It also returns status notices for each detour and fallback, for this member
 // being in a restart loop, and for stalled deliveries to a database, which would
 // otherwise take minutes to show up as failures.
-func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []string) {
+func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []mail.MemberProblem) {
 	if q.InRestartLoop() {
-		notices = append(notices, "keeps restarting during deliveries, so other members are delivering its mail where possible; "+
-			`run "journalctl -u mailraft" on its host to find out why`)
+		const text = "keeps restarting during deliveries, so other members are delivering its mail where possible"
+		notices = append(notices, mail.Problemf("restart-loop", "", text).WithFixes(ShowCrashes))
 	}
 	for _, d := range all {
+		subject, name := string(d.Key), destinationName(d.Key)
 		if d.Fallback != "" {
-			const text = "cannot use %s, so it is using the fallback %s (%s); to check it, run: %s"
-			test := phrase.ShellCommand("mailraft directory next-hop test", d.Addr)
-			notices = append(notices, fmt.Sprintf(text, destinationName(d.Key), d.Fallback, d.FallbackCause.Text, test))
+			const text = "cannot use %s, so it is using the fallback %s (%s)"
+			p := mail.Problemf("fallback", subject, text, name, d.Fallback, d.FallbackCause.Text)
+			notices = append(notices, p.WithFixes(NextHopTest("Check the next hop", d.Addr)))
 		}
 
 		cause := q.DetourCause(d.Key)
 		if login, ok := errors.AsType[queue.LoginError](cause); ok {
-			const text = "cannot log in to %s, so it hands that mail to members that can (%v); fix its credential, then run: %s"
-			test := phrase.ShellCommand("mailraft directory next-hop test", login.Addr)
-			notices = append(notices, fmt.Sprintf(text, destinationName(d.Key), cause, test))
+			p := mail.Problemf("login-detour", subject, "cannot log in to %s, so it hands that mail to members that can (%v)", name, cause)
+			notices = append(notices, p.WithFixes(NextHopTest("Fix the credential, then test it", login.Addr)))
 			continue
 		}
 		if cause != nil {
 			const text = "cannot connect to %s, so other members are delivering that mail; check the host's firewall, routing and DNS (%v)"
-			notices = append(notices, fmt.Sprintf(text, destinationName(d.Key), cause))
+			notices = append(notices, mail.Problemf("detour", subject, text, name, cause))
 			continue
 		}
 		own = append(own, d)
 		if d.Stalled && d.Key.Kind() == mail.QueueDatabase {
-			notices = append(notices, "its deliveries to "+destinationName(d.Key)+" are stalled")
+			notices = append(notices, mail.Problemf("stalled-deliveries", subject, "its deliveries to %s are stalled", name))
 		}
 	}
 	return own, notices
+}
+
+// ShowCrashes is the fix for a member that keeps restarting.
+var ShowCrashes = mail.Fix{Label: "Find out why it keeps restarting", Task: mail.TaskShowCrashes}
+
+// NextHopTest returns a fix that tests the next hop at addr.
+func NextHopTest(label, addr string) mail.Fix {
+	return mail.Fix{Label: label, Command: phrase.ShellCommand("mailraft directory next-hop test", addr)}
 }
 
 func isMXDomain(d deliver.DestinationStatus) bool {

@@ -142,18 +142,19 @@ func RejectionReason(checks []api.Check, milters []*milter.Filter, ports *ingres
 	// recovered, so don't turn clients away.
 	for _, filter := range milters {
 		if f := filter.State(); !f.Reachable && f.DefaultAction == milter.Tempfail {
-			return &api.Check{Reason: fmt.Sprintf("mail filter %s (%s) is not responding: %s", f.Name, f.Address, f.Error)}
+			reason := fmt.Sprintf("mail filter %s (%s) is not responding: %s", f.Name, f.Address, f.Error)
+			return &api.Check{Kind: "unreachable-milter", Subject: f.Name, Reason: reason}
 		}
 	}
 
 	if why, _ := ports.Closed(); why != "" {
-		return &api.Check{Reason: why}
+		return &api.Check{Kind: "closed-listeners", Reason: why}
 	}
 	if diskLatency >= limit.HangThreshold {
-		return &api.Check{Reason: "its disk is not responding"}
+		return &api.Check{Kind: "hung-disk", Reason: "its disk is not responding"}
 	}
 	if reason, defersAll := q.DeferralReason(); defersAll {
-		return &api.Check{Reason: reason}
+		return &api.Check{Kind: "defers-all-mail", Reason: reason}
 	}
 	return nil
 }
@@ -164,12 +165,13 @@ const slowWriteThreshold = 2 * time.Second
 // DegradationNotices returns status notices if this member's disk is slow, or
 // if it's deferring most mail but still accepting some. diskLatency is the
 // current write latency.
-func DegradationNotices(q *queue.Queue, diskLatency time.Duration) (notices []string) {
+func DegradationNotices(q *queue.Queue, diskLatency time.Duration) (notices []mail.MemberProblem) {
 	if diskLatency >= slowWriteThreshold {
-		notices = append(notices, "its disk is slow: writes are taking "+mail.FormatDuration(diskLatency.Round(time.Second)))
+		latency := mail.FormatDuration(diskLatency.Round(time.Second))
+		notices = append(notices, mail.Problemf("slow-disk", "", "its disk is slow: writes are taking %s", latency))
 	}
 	if reason, defersAll := q.DeferralReason(); reason != "" && !defersAll {
-		notices = append(notices, reason)
+		notices = append(notices, mail.MemberProblem{Kind: "defers-most-mail", Text: reason})
 	}
 	return notices
 }

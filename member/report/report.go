@@ -75,17 +75,18 @@ func Milters(milters []*milter.Filter) (views []api.Milter) {
 
 // Shortages returns a description of each connection limit that has been
 // exhausted, including a hint for the operator.
-func Shortages(server *smtpd.Server, clusterPort *port.Port, d *deliver.Deliverer) (list []string) {
-	add := func(name string, shortage limit.Shortage) {
+func Shortages(server *smtpd.Server, clusterPort *port.Port, d *deliver.Deliverer) (list []mail.MemberProblem) {
+	add := func(subject, name string, shortage limit.Shortage) {
 		if text := shortage.String(); text != "" {
-			list = append(list, name+": "+text)
+			list = append(list, mail.Problemf("shortage", subject, "%s: %s", name, text))
 		}
 	}
 	handshakes, joins := clusterPort.Shortages()
-	add("all SMTP sessions are in use (smtp.limits.sessions-max)", server.Shortage())
-	add("too many unauthenticated connections to the cluster port (restrict it to your own hosts in the firewall)", handshakes)
-	add("too many concurrent join requests (restrict the cluster port to your own hosts in the firewall)", joins)
-	add("too many remote mail servers are not responding (deliver.connections-max)", d.Shortage())
+	add("smtp-sessions", "all SMTP sessions are in use (smtp.limits.sessions-max)", server.Shortage())
+	add("handshakes",
+		"too many unauthenticated connections to the cluster port (restrict it to your own hosts in the firewall)", handshakes)
+	add("joins", "too many concurrent join requests (restrict the cluster port to your own hosts in the firewall)", joins)
+	add("outgoing-connections", "too many remote mail servers are not responding (deliver.connections-max)", d.Shortage())
 	return list
 }
 

@@ -51,7 +51,7 @@ type Syncer struct {
 	// Apply puts content in force; see admin.Server.ApplySettingsFile.
 	Apply func(ctx context.Context, previous tables.SettingsFile, content []byte, reason string) error
 
-	problems atomic.Pointer[[]string]
+	problems atomic.Pointer[[]mail.MemberProblem]
 }
 
 // progress is what the leader remembers between polls.
@@ -72,7 +72,7 @@ func (s *Syncer) HandleRequests(mux link.Mux) {
 // Problems explains why the voters' files aren't in force. It's empty unless
 // this member is the leader. Each member reports its own unreadable or
 // malformed file; see [Check].
-func (s *Syncer) Problems() []string {
+func (s *Syncer) Problems() []mail.MemberProblem {
 	if list := s.problems.Load(); list != nil {
 		return *list
 	}
@@ -89,8 +89,8 @@ func (s *Syncer) Lead(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		for _, text := range problems {
-			if !slices.Contains(s.Problems(), text) {
+		for _, text := range mail.ProblemTexts(problems) {
+			if !slices.Contains(mail.ProblemTexts(s.Problems()), text) {
 				s.Logger.Warn("settings file is not in force", "reason", text)
 			}
 		}
@@ -104,7 +104,7 @@ func (s *Syncer) Lead(ctx context.Context) {
 
 // sync polls the voters once, applies the majority's file if it's new, and
 // returns the current problems.
-func (s *Syncer) sync(ctx context.Context, p *progress) (problems []string) {
+func (s *Syncer) sync(ctx context.Context, p *progress) (problems []mail.MemberProblem) {
 	// Read the applied version before polling, since the state machine rejects
 	// the change if another one has been applied since. Old votes therefore
 	// can't undo a newer version.
@@ -127,7 +127,7 @@ func (s *Syncer) sync(ctx context.Context, p *progress) (problems []string) {
 		p.retryAt = time.Now().Add(retryInterval)
 	}
 	if p.rejection != "" {
-		problems = append(problems, p.rejection)
+		problems = append(problems, mail.MemberProblem{Kind: "settings-rejected", Text: p.rejection})
 	}
 
 	outvoted := map[string]string{}
@@ -141,8 +141,10 @@ func (s *Syncer) sync(ctx context.Context, p *progress) (problems []string) {
 	}
 	// A new cluster refuses mail in the meantime, so explain that right away.
 	if len(outvoted) > 0 && (b.AwaitsSettings || time.Since(p.outvotedSince) >= rolloutTime) {
-		problems = append(problems, "the settings file on "+strings.Join(slices.Sorted(maps.Keys(outvoted)), ", ")+
-			" is not in force, because no majority of the voters has the same content; give every member the same file")
+		const text = "the settings file on %s is not in force, " +
+			"because no majority of the voters has the same content; give every member the same file"
+		names := strings.Join(slices.Sorted(maps.Keys(outvoted)), ", ")
+		problems = append(problems, mail.Problemf("settings-outvoted", "", text, names))
 	}
 	return problems
 }

@@ -84,7 +84,7 @@ func TestRollout(t *testing.T) {
 			applied = nil
 			leader.sync(t.Context(), &p)
 			time.Sleep(step.wait)
-			problems := strings.Join(leader.sync(t.Context(), &p), "\n")
+			problems := strings.Join(mail.ProblemTexts(leader.sync(t.Context(), &p)), "\n")
 
 			if !slices.Equal(applied, step.applied) {
 				t.Errorf("step %d: applied %q, want %q", i, applied, step.applied)

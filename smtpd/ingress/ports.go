@@ -3,6 +3,7 @@ package ingress
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"mailraft/internal/mail"
 	"mailraft/smtpd"
 	"mailraft/smtpd/milter"
 	"mailraft/smtpd/users"
@@ -60,9 +62,9 @@ func (p *Ports) Add(c *Config) {
 }
 
 // Check tries to open any closed ports, and rechecks every port's files and
-// Dovecot's auth service. It returns a message for the administrator about each
-// problem. Call it periodically.
-func (p *Ports) Check() []string {
+// Dovecot's auth service. It returns the problems that it finds. Call it
+// periodically.
+func (p *Ports) Check() []mail.MemberProblem {
 	problems := p.checkPorts()
 
 	// Don't hold p.mu here, because Dovecot may hang.
@@ -73,15 +75,17 @@ func (p *Ports) Check() []string {
 	switch u := p.Users.(type) {
 	case *users.File:
 		key, noun := describeUsers(u)
-		for _, text := range u.Skipped() {
-			problems = append(problems, key+": "+text)
+		skipped := u.Skipped()
+		for _, name := range slices.Sorted(maps.Keys(skipped)) {
+			problems = append(problems, mail.Problemf("invalid-user", name, "%s: %s", key, skipped[name]))
 		}
 		if u.IsEmpty() {
-			problems = append(problems, fmt.Sprintf("%s: nobody can log in because the %s is empty; restore it, or add a user", key, noun))
+			problems = append(problems, mail.Problemf("no-users", "",
+				"%s: nobody can log in because the %s is empty; restore it, or add a user", key, noun))
 		}
 	case users.Dovecot:
 		if err := u.Check(); p.recordDovecotCheck(err) >= maxDovecotRestart {
-			problems = append(problems, fmt.Sprintf(
+			problems = append(problems, mail.Problemf("dovecot-auth", "",
 				"smtp.auth.dovecot: users cannot log in: %v; start Dovecot, and check the socket's path and permissions", err))
 		}
 	}
@@ -103,32 +107,33 @@ func (p *Ports) recordDovecotCheck(err error) time.Duration {
 	return time.Since(p.dovecotDownSince)
 }
 
-func (p *Ports) checkPorts() (problems []string) {
+func (p *Ports) checkPorts() (problems []mail.MemberProblem) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, l := range p.list {
-		l.problem = p.checkPort(l)
+		var kind string
+		kind, l.problem = p.checkPort(l)
 		if l.problem != "" {
-			problems = append(problems, l.problem)
+			problems = append(problems, mail.MemberProblem{Kind: kind, Subject: l.Listen, Text: l.problem})
 		}
 		if l.clients != nil && l.clients.hasExpiredCA() {
-			problems = append(problems, fmt.Sprintf(
+			problems = append(problems, mail.Problemf("expired-client-ca", l.Listen,
 				"SMTP listener %s is not letting its relay-clients relay: client-ca %s has expired; replace it", l.Listen, l.ClientCA))
 		}
 	}
 	return problems
 }
 
-// checkPort tries to open l if it's closed, and returns a description of its
-// problem, or "" if there is none. If an open port's files become unusable, it
-// keeps running with the versions it loaded earlier.
-func (p *Ports) checkPort(l *port) string {
+// checkPort tries to open l if it's closed, and returns the kind and text of
+// its problem, if it has one. If an open port's files become unusable, it keeps
+// running with the versions it loaded earlier.
+func (p *Ports) checkPort(l *port) (kind, text string) {
 	cfg, err := p.prepare(l)
 	mayOpen := err == nil || l.worksWithoutTLS()
 	if l.socket == nil && mayOpen {
 		socket, listenErr := net.Listen("tcp", l.Listen)
 		if listenErr != nil {
-			return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, listenErr)
+			return "listener-closed", fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, listenErr)
 		}
 		l.socket = socket
 		l.isOpen.Store(true)
@@ -137,17 +142,17 @@ func (p *Ports) checkPort(l *port) string {
 
 	switch {
 	case err == nil:
-		return ""
+		return "", ""
 	// From here on, one of the port's files is unusable. The message says what
 	// effect that has, now or after a restart.
 	case l.socket == nil:
-		return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, err)
+		return "listener-closed", fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, err)
 	case !l.worksWithoutTLS():
-		return fmt.Sprintf("SMTP listener %s will not open after a restart: %v", l.Listen, err)
+		return "listener-files", fmt.Sprintf("SMTP listener %s will not open after a restart: %v", l.Listen, err)
 	case cfg.Certificate() == nil:
-		return fmt.Sprintf("SMTP listener %s is not offering TLS: %v", l.Listen, err)
+		return "listener-without-tls", fmt.Sprintf("SMTP listener %s is not offering TLS: %v", l.Listen, err)
 	}
-	return fmt.Sprintf("SMTP listener %s will not offer TLS after a restart: %v", l.Listen, err)
+	return "listener-files", fmt.Sprintf("SMTP listener %s will not offer TLS after a restart: %v", l.Listen, err)
 }
 
 // worksWithoutTLS reports whether the listener can be opened even if its

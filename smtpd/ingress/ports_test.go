@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/mail"
 	"mailraft/smtpd"
 	"mailraft/smtpd/users"
 
@@ -31,7 +32,7 @@ func openPorts(t *testing.T, config string) (p *Ports, fault string, served chan
 		served <- d
 	}}
 	p.Add(&cfg)
-	return p, strings.Join(p.Check(), "; "), served
+	return p, strings.Join(mail.ProblemTexts(p.Check()), "; "), served
 }
 
 // A listener stays closed until all its files are valid, unless the only
@@ -81,7 +82,7 @@ func TestListenerWithInvalidFile(t *testing.T) {
 				t.Error("the listener does not use the correct certificate")
 			}
 			write(t, file, []byte("nonsense"))
-			if later := strings.Join(p.Check(), "; "); !strings.Contains(later, tt.later) {
+			if later := strings.Join(mail.ProblemTexts(p.Check()), "; "); !strings.Contains(later, tt.later) {
 				t.Errorf("with an invalid file: reported %q, want %q", later, tt.later)
 			}
 			if why, n := p.Closed(); n > 0 {
@@ -206,7 +207,7 @@ func TestDovecotIsOnlyReportedIfItStaysDown(t *testing.T) {
 				t.Errorf("at first: reported %q with %d open listeners", got, len(served))
 			}
 			time.Sleep(maxDovecotRestart)
-			if got := p.Check(); len(got) != 1 || !strings.Contains(got[0], "smtp.auth.dovecot: users cannot log in") {
+			if got := p.Check(); len(got) != 1 || !strings.Contains(got[0].Text, "smtp.auth.dovecot: users cannot log in") {
 				t.Errorf("later: reported %q", got)
 			}
 			p.recordDovecotCheck(nil)

@@ -42,12 +42,13 @@ func listPasswordFiles(dir string) (paths []string, err error) {
 
 // readDir returns the users in dir, and describes the invalid files that it
 // skipped. Neither that nor the error ever quotes a password.
-func readDir(dir string) (entries []entry, skipped []string, err error) {
+func readDir(dir string) (entries []entry, skipped map[string]string, err error) {
 	paths, err := listPasswordFiles(dir)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read users: %w", err)
 	}
 
+	skipped = map[string]string{}
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		name := filepath.Base(path)
@@ -58,11 +59,11 @@ func readDir(dir string) (entries []entry, skipped []string, err error) {
 		case err != nil:
 			return nil, nil, fmt.Errorf("read users: %w", err)
 		case !isValidName(name):
-			skipped = append(skipped, fmt.Sprintf("%q is not a valid username; rename the file", name))
+			skipped[name] = fmt.Sprintf("%q is not a valid username; rename the file", name)
 		// A stray certificate would otherwise be a user with a well-known password.
 		case password == "" || len(password) > maxPassword || strings.TrimSpace(rest) != "":
-			skipped = append(skipped,
-				fmt.Sprintf("%s cannot log in, because its file must be a single line with a password of 1 to %d bytes", name, maxPassword))
+			const text = "%s cannot log in, because its file must be a single line with a password of 1 to %d bytes"
+			skipped[name] = fmt.Sprintf(text, name, maxPassword)
 		default:
 			entries = append(entries, entry{user: User{Name: name}, hash: cheapHash(password)})
 		}
@@ -70,9 +71,9 @@ func readDir(dir string) (entries []entry, skipped []string, err error) {
 	return entries, skipped, nil
 }
 
-// Skipped describes the invalid files in a directory of passwords. They don't
-// affect the other users.
-func (f *File) Skipped() []string {
+// Skipped describes the invalid files in a directory of passwords, by name.
+// They don't affect the other users. The caller must not modify the map.
+func (f *File) Skipped() map[string]string {
 	f.currentEntries()
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -89,7 +89,7 @@ func TestInvalidFileOnlyAffectsItsUser(t *testing.T) {
 		expectLogin(t, f, "anna", "one", nil)
 
 		mountSecret(t, dir, map[string]string{"anna": "new", name: password})
-		skipped := strings.Join(f.Skipped(), "\n")
+		skipped := f.Skipped()[name]
 		if err := f.Check(); err != nil || !strings.Contains(skipped, name) || strings.Contains(skipped, "secret") {
 			t.Errorf("%s: got error %v, skipped %q", name, err, skipped)
 		}

@@ -109,8 +109,8 @@ type File struct {
 	mu           sync.Mutex
 	networkLocks map[netip.Prefix]*networkLock // networks with a login in progress
 	watch        files.Watch
-	entries      []entry  // from the last successful load, sorted by name
-	skipped      []string // see Skipped
+	entries      []entry           // from the last successful load, sorted by name
+	skipped      map[string]string // see Skipped
 }
 
 // Capacities of File.hashSlots and File.knownHashSlots.
@@ -176,7 +176,7 @@ func (f *File) Summary() string {
 // must be held.
 func (f *File) read() (err error) {
 	var list []entry
-	var skipped []string
+	var skipped map[string]string
 	if f.isDir {
 		list, skipped, err = readDir(f.path)
 	} else {
