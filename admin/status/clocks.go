@@ -57,7 +57,9 @@ func (e *evaluator) evaluateClocks() {
 				text: fmt.Sprintf("%s: clock differs by %s from the leader's and is being ignored", m.Name, offset),
 				headline: fmt.Sprintf("The clock on %s is off by %s. Mail is still flowing because the other clocks agree.",
 					m.Name, offset),
-				fixes: checkClock("Check the clock on "+m.Name, hostOf(&m)),
+				fixes: e.processOf(&m).unlessPod(
+					advise("Check the clock on the node that runs "+m.Name, "kubectl get pod --output wide"),
+					checkClock("Check the clock on "+m.Name, hostOf(&m))...),
 			})
 		}
 	}

@@ -144,14 +144,15 @@ func (e *evaluator) evaluateCertificates(m *api.MemberStatus, proc process) {
 			proc.advise("See why "+m.Name+" could not renew it", showLog("-p warning -g certificate")))
 	}
 
+	findSecret := advise("Put a valid certificate in the pod's Secret", "kubectl describe pod").withEffect("Shows the Secret's name.")
 	for _, c := range m.SMTPCerts {
 		if c.NotBefore.Sub(e.now) > maxIssuerSkew {
 			e.add(problem{
 				text:       fmt.Sprintf("%s: SMTP certificate %s is not valid until %s", m.Name, c.File, c.NotBefore),
 				headline:   fmt.Sprintf("The SMTP certificate on %s is not valid yet. Clients that verify it will not send mail.", m.Name),
 				acceptance: answerDegraded(unknownStartTime, "Clients that verify certificates will not send mail to "+m.Name+"."),
-				fixes: []fix{advise("Check its dates and the clock, and restore the previous certificate if necessary",
-					"openssl x509 -noout -subject -dates -in", c.File).on(proc.host)},
+				fixes: proc.unlessPod(findSecret, advise("Check its dates and the clock, and restore the previous certificate if necessary",
+					"openssl x509 -noout -subject -dates -in", c.File)),
 			})
 			continue
 		}
@@ -167,11 +168,10 @@ func (e *evaluator) evaluateCertificates(m *api.MemberStatus, proc process) {
 		p := problem{
 			text:     fmt.Sprintf("%s: SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate on %s expires in %s.", m.Name, formatSpan(left)),
-			fixes: []fix{
+			fixes: proc.unlessPod(findSecret,
 				advise("Renew the certificate, for example with certbot", "certbot renew").
-					on(proc.host).withEffect("mailraft will load the new file automatically."),
-				advise("Or inspect the certificate", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(proc.host),
-			},
+					withEffect("mailraft will load the new file automatically."),
+				advise("Or inspect the certificate", "openssl x509 -noout -subject -issuer -enddate -in", c.File)),
 		}
 
 		if left <= 0 {

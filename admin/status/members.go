@@ -404,7 +404,9 @@ func (e *evaluator) reportPartitioned() {
 		headline:   self + " is not accepting mail because it cannot reach the leader. " + advice,
 		acceptance: elsewhere,
 		delivery:   elsewhere,
-		fixes:      []fix{advise("Check its firewall", "nft list ruleset").on(hostOf(&e.selfInfo))},
+		fixes: e.processOf(&e.selfInfo).unlessPod(
+			advise("Check its node's network and any network policies", "kubectl describe pod"),
+			advise("Check its firewall", "nft list ruleset")),
 	})
 }
 

@@ -90,6 +90,18 @@ func (p process) advise(label string, t task) fix {
 	return f
 }
 
+// unlessPod returns fixes for p's host, or inPod if p is a pod. The pod's name is
+// appended to that command.
+func (p process) unlessPod(inPod fix, fixes ...fix) (suitable []fix) {
+	if p.isPod {
+		return []fix{p.advise("", task{pod: inPod})}
+	}
+	for _, f := range fixes {
+		suitable = append(suitable, f.on(p.host))
+	}
+	return suitable
+}
+
 // adviseRunning suggests running a mailraft command on p's host or in its pod.
 func (p process) adviseRunning(label, command string) fix {
 	if p.isPod {
