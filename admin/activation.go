@@ -228,7 +228,7 @@ func (c *call) commitActivation(resp *api.Activation, activate command.Activate)
 		}
 	}
 
-	c.logChanges(resp.Index, api.ChangeItem{
+	c.logChanges(c.req, resp.Index, api.ChangeItem{
 		Kind:   ops.Database,
 		Name:   resp.Database,
 		Action: ops.Activate,

@@ -17,6 +17,7 @@ import (
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
+	planner "mailraft/admin/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -464,7 +465,7 @@ func TestLargeChangesAreSplitIntoBatches(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	var doc api.Document
-	for i := range objectsPerEntry + 50 {
+	for i := range planner.ObjectsPerEntry + 50 {
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{Address: "u" + strconv.Itoa(i) + "@example.test", Database: "DB1"})
 	}
 	before := b.Index
@@ -486,7 +487,7 @@ func TestAddressesMoveInOneLogEntry(t *testing.T) {
 		box("first", "five@example.test")}}})
 	doc := api.Document{Mailboxes: []api.DocumentMailbox{
 		box("first"), box("gets", "one@example.test", "two@example.test"), box("swaps", "four@example.test"), box("ann", "a@example.test")}}
-	for i := range 2 * objectsPerEntry {
+	for i := range 2 * planner.ObjectsPerEntry {
 		doc.Mailboxes = append(doc.Mailboxes, box("u"+strconv.Itoa(i)))
 	}
 	doc.Mailboxes = append(doc.Mailboxes, box("loses"), box("too", "three@example.test"), box("last", "five@example.test", "six@example.test"))

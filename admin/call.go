@@ -134,10 +134,16 @@ func readView[T any](c *call, read responseFunc[T]) (T, error) {
 // audit trail. c.req must be set.
 func (c *call) propose(kind command.Kind, body any, items ...api.ChangeItem) (command.Result, error) {
 	c.closeView()
-	if record := newAuditRecord(*c.req, items); len(record.Changes) > 0 {
+	return c.proposeFor(c.ctx, c.req, kind, body, items)
+}
+
+// proposeFor is like call.propose, for a change that's attributed to req.
+func (s *Server) proposeFor(ctx context.Context, req *api.ChangeRequest, kind command.Kind, body any,
+	items []api.ChangeItem) (command.Result, error) {
+	if record := newAuditRecord(*req, items); len(record.Changes) > 0 {
 		body = command.Recorded{Command: body, Record: record}
 	}
-	result, err := c.Proposer.Propose(c.ctx, kind, body)
+	result, err := s.Proposer.Propose(ctx, kind, body)
 	if err == nil && result.Rejected != nil {
 		err = problemFromReply(result.Rejected)
 	}

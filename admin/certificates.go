@@ -60,7 +60,7 @@ func planCA(p *plan, req api.CARequest) error {
 			switch {
 			case !m.Leaving || m.IsRetired():
 			case b.Theft != nil:
-				p.warnf("%s is still being removed, so it will receive the new CA's key; wipe its disk once it has left", m.Name)
+				p.Warnf("%s is still being removed, so it will receive the new CA's key; wipe its disk once it has left", m.Name)
 			default:
 				return api.Conflictf("%s is still being removed, and would receive the new CA's key; "+
 					`wait until it has disappeared from "mailraft boundary members", or cancel the removal: %s`,
@@ -73,7 +73,7 @@ func planCA(p *plan, req api.CARequest) error {
 			return err
 		}
 		c.By, c.Reason = req.By, req.Reason
-		p.addItemAndStep(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
+		p.AddItemAndStep(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
 		return nil
 	}
 
@@ -86,9 +86,9 @@ func planCA(p *plan, req api.CARequest) error {
 
 	op := b.Rotation.NextStep()
 	if op == ops.Use {
-		p.warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
+		p.Warnf("the old CA is still trusted; run this command again when all members are ready; see: mailraft boundary ca show")
 	}
-	p.addItemAndStep(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
+	p.AddItemAndStep(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
 		Op:       op,
 		Pin:      b.Rotation.Pin,
 		SkipWait: req.Now,
@@ -111,7 +111,7 @@ func (p *plan) checkRotation(skipWait bool) error {
 		switch {
 		case !m.Behind:
 		case skipWait:
-			p.warn(m.Name + " will be rejected and must rejoin with a new token: " + getToken)
+			p.Warn(m.Name + " will be rejected and must rejoin with a new token: " + getToken)
 		default:
 			return api.Conflictf("%s is not ready; start it, or use --now and then rejoin it to the cluster", m.Name)
 		}
@@ -133,14 +133,14 @@ func planClientRemoval(p *plan, req api.ClientRequest) error {
 		// remove the old one. Recording the theft deletes all join tokens and
 		// every client whose role allows it to create them.
 		client.Name = name
-		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", client.Name)
-		p.warnf(theftWarning)
+		p.Warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", client.Name)
+		p.Warnf(theftWarning)
 	case req.Compromised && client.Role == tables.RoleClient:
-		p.warnf(theftWarning)
+		p.Warnf(theftWarning)
 	}
 
 	item := api.ChangeItem{Kind: ops.Client, Name: client.Name, Action: p.op, From: client.Serial}
-	p.addItemAndStep(item, command.KindPeer, command.PeerChange{
+	p.AddItemAndStep(item, command.KindPeer, command.PeerChange{
 		Op:          ops.Remove,
 		Name:        client.Name,
 		Compromised: req.Compromised,
@@ -171,7 +171,7 @@ func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
 func planRevocation(p *plan, _ api.ChangeRequest) error {
 	for k := range p.view.Tokens() {
 		if k.ID() == p.r.PathValue("id") {
-			p.addItemAndStep(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},
+			p.AddItemAndStep(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},
 				command.KindToken, command.TokenAdd{Hash: k.Hash, Revoke: true})
 			return nil
 		}

@@ -1,18 +1,75 @@
 package admin
 
 import (
+	"context"
 	"iter"
 	"slices"
 
 	"mailraft/admin/api"
+	planner "mailraft/admin/directory"
+	"mailraft/admin/view"
+	"mailraft/fsm"
+	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
-// This file handles read-only requests for the directory. See directoryplan.go
-// for changes.
+// This file handles requests to show and change the directory. Package
+// admin/directory plans the changes.
+
+// plannerInput returns what the planner may know about the cluster in state v.
+func (s *Server) plannerInput(ctx context.Context, v *tables.View) planner.Cluster {
+	return planner.Cluster{
+		View:            v,
+		Verifier:        verifier{server: s, ctx: ctx},
+		Try:             s.trySteps,
+		Tracking:        func(f api.Filter) (api.Tracked, error) { return s.Tracking(ctx, f) },
+		CountDeliveries: s.reporter.CountDeliveries,
+	}
+}
+
+// commandOptions returns the policy for a command. Unlike a file, a command
+// names each object that it changes, so it's unlikely to be the wrong input.
+func commandOptions(force bool) planner.Options {
+	return planner.Options{Force: force, AllowMassChanges: true, AllowRerouting: true, KeepSpelling: true}
+}
+
+// planDirectory plans to add, update and remove the objects in req.
+func planDirectory(p *plan, req api.DirectoryRequest) error {
+	switch req.Mode {
+	case "", ops.Add, ops.Set:
+	default:
+		return api.BadRequestf("mode: want add or set, got %q", req.Mode)
+	}
+
+	if req.IfVersion != "" {
+		entries := command.Directory{Domains: req.Domains, Mailboxes: req.Mailboxes, Groups: req.Groups}
+		version := fsm.DirectoryVersion(p.view.Tables, entries) + fsm.NextHopsVersion(p.view.Tables, req.NextHops)
+		if req.IfVersion != formatVersion(version) {
+			return problemFromReply(command.Outdated.Rejected)
+		}
+	}
+
+	// A command can't set an address's sources, and always replaces its aliases.
+	doc := api.Document{Domains: req.Domains, NextHops: req.NextHops}
+	for _, m := range req.Mailboxes {
+		aliases := append([]string{}, m.Aliases...)
+		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{Address: m.Address, Database: m.Database, Aliases: aliases})
+	}
+	for _, g := range req.Groups {
+		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members})
+	}
+
+	opts := commandOptions(req.Force)
+	opts.Mode = req.Mode
+	opts.Remove.Objects = req.Remove
+	result, err := planner.Plan(p.plannerInput(p.ctx, p.view), doc, opts)
+	p.Extend(&result.Plan)
+	return err
+}
 
 // lookupDomain returns a domain as it was configured, without the settings that
 // it inherits from its database.
@@ -26,30 +83,6 @@ func lookupMailbox(v *tables.View, address string) (api.Mailbox, bool) {
 
 func lookupGroup(v *tables.View, address string) (api.AddressGroup, bool) {
 	return v.Group(directory.AddressKey(address), directory.CurrentVersion)
-}
-
-// uniqueMailboxes yields each mailbox once. The table itself repeats a
-// mailbox's row under its main address and each of its aliases.
-func uniqueMailboxes(v *tables.View) iter.Seq[api.Mailbox] {
-	return func(yield func(api.Mailbox) bool) {
-		pending := map[string]int{} // mailbox key -> number of duplicate rows still to come
-		for m := range v.Mailboxes() {
-			k := m.Key()
-			left, known := pending[k]
-			if !known {
-				left = len(m.Aliases) + 1
-			}
-			if left--; left == 0 {
-				delete(pending, k)
-			} else {
-				pending[k] = left
-			}
-
-			if !known && !yield(m) {
-				return
-			}
-		}
-	}
 }
 
 // resolveBatchSize is the number of group members expanded at a time.
@@ -150,7 +183,7 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 	}
 
 	doc.Domains = slices.AppendSeq(doc.Domains, c.view.Domains())
-	for m := range uniqueMailboxes(c.view) {
+	for m := range view.Mailboxes(c.view) {
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{
 			Address:  m.Address,
 			Database: m.Database,

@@ -29,13 +29,11 @@
 //
 // # Planning a change
 //
-// A plan (change.go) embeds the call, and p.op is the {op} segment of the
-// request path. Its items describe the change to the administrator, and its
-// steps are the commands that carry it out. Each step is one log entry, and
-// covers the items added since the previous step. An item whose action is
-// ops.Skip or ops.None changes nothing: addItemAndStep omits its step, and a
-// plan with only such items commits nothing. Planning doesn't affect the view,
-// and a dry run only simulates the steps.
+// A plan (change.go) embeds the call and a [planning.Plan], and p.op is the
+// {op} segment of the request path. An item whose action is ops.Skip or
+// ops.None changes nothing: AddItemAndStep omits its step, and a plan with only
+// such items commits nothing. Planning doesn't affect the view, and a dry run
+// only simulates the steps.
 //
 // Risky changes are rejected unless the administrator overrides the check:
 //
@@ -46,16 +44,8 @@
 //   - req.Now (--now) skips waiting for members to drain or get ready, along
 //     with some of the safety checks. It's a flag, not a time.
 //
-// # Terms
-//
-// See docs/reference/glossary.md for the general terms.
-//
-//   - The directory holds the domains, mailboxes, groups and next hops. They're
-//     looked up by key, the normalized form of a name. A group has versions, so
-//     that an expansion in progress isn't affected by changes.
-//   - A source is a named address list imported from another system. Mailboxes
-//     and groups record their sources, and those that an administrator created
-//     are called manual.
+// Package admin/directory plans changes to the directory, databases and
+// parameters. See docs/reference/glossary.md for the terms.
 package admin
 
 import (

@@ -119,7 +119,7 @@ func planReadmission(p *plan, req api.ChangeRequest) error {
 		}
 		item = skipItem(item, "not barred")
 	}
-	p.addItemAndStep(item, command.KindReadmit, command.Readmit{Name: name, By: req.By})
+	p.AddItemAndStep(item, command.KindReadmit, command.Readmit{Name: name, By: req.By})
 	return nil
 }
 
@@ -141,18 +141,18 @@ func planSecretRevocation(p *plan, _ api.ChangeRequest) error {
 		return api.Conflictf("nothing to revoke: no member has had a join secret")
 	}
 	for _, fingerprint := range b.JoinSecrets[b.RevokedSecrets:] {
-		p.addItems(newItem(ops.JoinSecret, fingerprint, ops.Revoke))
+		p.AddItems(newItem(ops.JoinSecret, fingerprint, ops.Revoke))
 	}
-	p.warn("hosts need a token until you put a new secret in cluster.join-secret-file on every host; " +
+	p.Warn("hosts need a token until you put a new secret in cluster.join-secret-file on every host; " +
 		"to see who has joined, run: mailraft boundary events")
-	p.addStep(command.KindJoinSecret, command.JoinSecret{Revoke: true})
+	p.AddStep(command.KindJoinSecret, command.JoinSecret{Revoke: true})
 	return nil
 }
 
 // warnSecretRevoked explains what a compromised member's removal does to the join secret, if there is one.
 func (p *plan) warnSecretRevoked(isCompromised bool) {
 	if b, _ := p.view.Boundary(); isCompromised && len(b.JoinSecrets) > 0 {
-		p.warn("this also revokes the join secret; afterward, put a new one in cluster.join-secret-file on every host. " +
+		p.Warn("this also revokes the join secret; afterward, put a new one in cluster.join-secret-file on every host. " +
 			"Hosts need a token until the CA has been rotated")
 	}
 }

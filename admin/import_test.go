@@ -185,11 +185,11 @@ func TestPruneRemovesNextHopsLast(t *testing.T) {
 
 	doc.Parameters["safety-net-hold-time"] = "60h" // a shorter one postpones the parameters
 	p := s.newPlan()
-	if err := planImport(p, api.ImportRequest{Document: doc, Prune: true}); err != nil {
+	if _, err := planImport(p, api.ImportRequest{Document: doc, Prune: true}); err != nil {
 		t.Fatal(err)
 	}
-	if len(p.steps) != 2 || p.steps[1].kind != command.KindNextHop {
-		t.Errorf("got steps %+v, want the parameters and then the removal", p.steps)
+	if len(p.Steps) != 2 || p.Steps[1].Kind != command.KindNextHop {
+		t.Errorf("got steps %+v, want the parameters and then the removal", p.Steps)
 	}
 }
 

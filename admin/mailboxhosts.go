@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	planner "mailraft/admin/directory"
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
@@ -77,8 +78,8 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	}
 
 	// A later move, such as for a reboot, hides the failover that preceded it.
-	if p.op == ops.Return && len(p.items) == 0 && !hasActive {
-		p.warnf("%s has no active copy, and no move to undo; to move users there: mailraft database activate DATABASE --copy COPY", p.host)
+	if p.op == ops.Return && len(p.Items) == 0 && !hasActive {
+		p.Warnf("%s has no active copy, and no move to undo; to move users there: mailraft database activate DATABASE --copy COPY", p.host)
 	}
 	return nil
 }
@@ -175,7 +176,7 @@ func (p *hostPlan) isUsable(d tables.Database, c api.Copy) bool {
 // changeSuspension plans to suspend or resume automatic activation of c. action
 // is shown to the administrator, and op is sent to the state machine.
 func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op ops.Op) {
-	p.addItemAndStep(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
+	p.AddItemAndStep(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
 		Op:     op,
 		Name:   d.Name,
 		Copies: []api.Copy{{Name: c.Name}},
@@ -191,17 +192,17 @@ func (p *hostPlan) changeSuspension(d tables.Database, c api.Copy, action, op op
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	start := failover.ResubmitStartFor(p.view.Tables, d, c.Name, 0 /* no data-through override */, p.now)
 	for _, warning := range activationWarnings(p.view, d, c, start, p.now) {
-		p.warnf("database %s: %s", d.Name, warning)
+		p.Warnf("database %s: %s", d.Name, warning)
 	}
 
 	to := fmt.Sprintf("%s, resubmitting mail delivered since %s", c.Name, start.At)
-	p.addItems(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
+	p.AddItems(api.ChangeItem{Kind: ops.Database, Name: d.Name, Action: ops.Activate, From: d.Active, To: to})
 	// If it's unknown how current c is, all the retained mail will be resubmitted.
-	p.warnFullResubmit(d, c)
+	planner.WarnFullResubmit(&p.Plan, p.plannerInput(p.ctx, p.view), d, c)
 	// The command is rejected if From or Activation is out of date by the time
 	// it's applied. IsHandover marks a reboot's moves, which also yield to a
 	// suspension or a canceled failback.
-	p.addStep(command.KindActivate, command.Activate{
+	p.AddStep(command.KindActivate, command.Activate{
 		Database:   d.Name,
 		Copy:       c.Name,
 		From:       d.Active,
@@ -215,5 +216,5 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 }
 
 func (p *hostPlan) explainNotMoved(d tables.Database, reason string) {
-	p.addItems(skipItem(api.ChangeItem{Kind: ops.Database, Name: d.Name}, reason))
+	p.AddItems(skipItem(api.ChangeItem{Kind: ops.Database, Name: d.Name}, reason))
 }

@@ -76,7 +76,7 @@ func planMember(p *plan, req api.MemberRequest) error {
 		}
 	}
 
-	p.addItemAndStep(item, command.KindDrain, drain)
+	p.AddItemAndStep(item, command.KindDrain, drain)
 	return nil
 }
 
@@ -99,10 +99,10 @@ func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound err
 		warning := "mail stored only on " + f.Name + " will be treated as lost, and resubmit requests will stop waiting for it"
 		if req.Compromised {
 			warning = theftWarning
-		} else if !p.isConfirmed(req.Confirm, f.Name) {
+		} else if !p.confirmation(req.Confirm).Covers(f.Name) {
 			return api.Forbiddenf("%s. To accept the loss, use %s", warning, phrase.ShellCommand("--confirm", f.Name))
 		}
-		p.warn(warning)
+		p.Warn(warning)
 		p.warnSecretRevoked(req.Compromised)
 
 		// For a former member, SkipDrain means giving up on its mail. Reporting
@@ -114,7 +114,7 @@ func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound err
 			By:          req.By,
 			Reason:      req.Reason,
 		}
-		p.addItemAndStep(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
+		p.AddItemAndStep(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return nil
 	}
 
@@ -160,7 +160,7 @@ func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err er
 		change.Index = a.Index
 	}
 
-	c.logChanges(change.Index, item)
+	c.logChanges(c.req, change.Index, item)
 	return change, nil
 }
 
@@ -175,7 +175,7 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	// An attacker has the member's key, so we can't wait for it to drain.
 	if req.Compromised {
 		req.Now = true
-		p.warnf(theftWarning)
+		p.Warnf(theftWarning)
 	} else {
 		p.warnKeysOnDisk(m.Name)
 	}
@@ -211,21 +211,21 @@ func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	remove := command.MemberRemove{
 		Member: m.ID, SkipDrain: skipDrain, Linger: !skipDrain, Compromised: req.Compromised, By: req.By, Reason: req.Reason,
 	}
-	p.addItemAndStep(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
+	p.AddItemAndStep(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
 }
 
 // warnKeysOnDisk explains that removing the named member doesn't revoke the keys on its disk.
 func (p *plan) warnKeysOnDisk(name string) {
-	p.warnf("%s's disk has the cluster's CA key; wipe it once the member has left and you've salvaged any mail that only it has. "+
+	p.Warnf("%s's disk has the cluster's CA key; wipe it once the member has left and you've salvaged any mail that only it has. "+
 		`If you can't, run "mailraft boundary ca rotate" after it has left, and then "mailraft boundary ca finish"`, name)
 
 	b, _ := p.view.Boundary()
 	if b.Rotation != nil {
-		p.warnf("%s may also have the new CA's key; if you can't wipe its disk, finish the current rotation, and then start another", name)
+		p.Warnf("%s may also have the new CA's key; if you can't wipe its disk, finish the current rotation, and then start another", name)
 	}
 	if len(b.JoinSecrets) > b.RevokedSecrets {
-		p.warnf("%s may also have the join secret; after the removal, run \"mailraft boundary revoke-secret\" "+
+		p.Warnf("%s may also have the join secret; after the removal, run \"mailraft boundary revoke-secret\" "+
 			"and put a new one in cluster.join-secret-file on the other hosts", name)
 	}
 }
@@ -261,14 +261,14 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 		if u.Active {
 			where = "not delivered yet"
 		}
-		p.addItems(api.ChangeItem{
+		p.AddItems(api.ChangeItem{
 			Kind:   ops.Message,
 			Name:   u.ID.String(),
 			Action: ops.GiveUp,
 			To:     fmt.Sprintf("%s, %d bytes, from <%s>", where, u.Size, u.Sender),
 		})
 		if len(ids) == lostPerEntry || i == len(onlyOnDead)-1 {
-			p.addStep(command.KindContentLost, command.ContentLost{
+			p.AddStep(command.KindContentLost, command.ContentLost{
 				IDs:    ids,
 				By:     req.By,
 				Reason: "only " + dead.Name + " had the content",
@@ -280,11 +280,11 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	text := fmt.Sprintf("only %s has the content of %s (%d bytes), including %s; "+
 		"without it they will remain queued and be neither delivered nor bounced",
 		dead.Name, english.Plural(len(onlyOnDead), "message", ""), bytes, onlyOnDead[0].ID)
-	if !p.isConfirmed(req.Confirm, dead.Name) {
+	if !p.confirmation(req.Confirm).Covers(dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To accept the loss, use %s",
 			text, phrase.ShellCommand("--confirm", dead.Name))
 	}
-	p.warn(text)
+	p.Warn(text)
 	return nil
 }
 
@@ -293,7 +293,7 @@ func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 func (p *plan) warnTooFewMembers(leaving tables.Member) {
 	n := tables.Count(p.view.Settings().Members, func(m tables.Member) bool { return m.ID != leaving.ID && m.InService() })
 	if minVoters := p.view.Params().MinVoters; n < minVoters {
-		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the cluster",
+		p.Warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the cluster",
 			leaving.Name, english.Plural(n, "member is", "members are"), minVoters)
 	}
 }
@@ -304,9 +304,9 @@ func (p *plan) warnLowTolerance(leaving tables.Member) {
 	switch tolerance := p.reporter.RecentStatus(p.ctx, p.view).Boundary.Tolerance; {
 	case !leaving.InService():
 	case tolerance == 0:
-		p.warnf("the cluster cannot currently tolerate a failure; if you stop %s, mail flow may stop", leaving.Name)
-	case tolerance == 1 && len(p.warnings) == 0: // warnTooFewMembers says much the same
-		p.warnf("while %s is stopped, the cluster cannot tolerate another failure", leaving.Name)
+		p.Warnf("the cluster cannot currently tolerate a failure; if you stop %s, mail flow may stop", leaving.Name)
+	case tolerance == 1 && len(p.Warnings) == 0: // warnTooFewMembers says much the same
+		p.Warnf("while %s is stopped, the cluster cannot tolerate another failure", leaving.Name)
 	}
 }
 
@@ -401,7 +401,7 @@ func transferLeader(c *call, req api.LeaderRequest) (l api.Leader, err error) {
 	if err != nil {
 		c.Logger.Warn("cannot record leadership transfer event", "error", err)
 	}
-	c.logChanges(result.Index, item)
+	c.logChanges(c.req, result.Index, item)
 	return l, nil
 }
 
@@ -465,7 +465,7 @@ func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 
 	const noIndex = 0 // NewToken doesn't return its log index
 	limits := fmt.Sprintf("uses=%d life=%s", t.MaxUses, mail.FormatDuration(t.TTL.Std()))
-	c.logChanges(noIndex, api.ChangeItem{
+	c.logChanges(c.req, noIndex, api.ChangeItem{
 		Kind:   ops.Token,
 		Name:   string(t.Role),
 		Action: ops.Add,
@@ -521,9 +521,9 @@ func planRollbackConfirmation(p *plan, req api.ChangeRequest) error {
 	case !isRolledBack && b.Unreturned == nil:
 		return api.Conflictf("nothing to confirm: no mail is reported as missing")
 	case isRolledBack && b.Unreturned != nil:
-		p.warnf("this dismisses two warnings: mail may be missing after a restart from outdated disks, and mail was not returned")
+		p.Warnf("this dismisses two warnings: mail may be missing after a restart from outdated disks, and mail was not returned")
 	}
-	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
+	p.AddItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
 		command.KindRollback, command.Rollback{By: req.By, Reason: req.Reason})
 	return nil
 }
@@ -536,7 +536,7 @@ func planTimeConfirmation(p *plan, _ api.ChangeRequest) error {
 	if b.FollowJumpAt == 0 {
 		return api.Conflictf("nothing to confirm: the clocks have not jumped ahead")
 	}
-	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
+	p.AddItemAndStep(newItem(ops.Boundary, b.Name, ops.ConfirmTime), command.KindTick, command.Tick{Clocks: command.ClocksConfirmed})
 	return nil
 }
 
@@ -555,7 +555,7 @@ func planUpgradeFinish(p *plan, _ api.ChangeRequest) error {
 			return api.Conflictf("%s is not responding and may come back running the old version; start or remove it first", m.Name)
 		}
 	}
-	p.addItemAndStep(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
+	p.AddItemAndStep(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
 		command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: p.now})
 	return nil
 }

@@ -100,12 +100,12 @@ func planMessages(p *plan, req api.MessageRequest) error {
 
 		if reason := explainNoEffect(m, &change, redirected); reason != "" {
 			if len(selection.IDs) > 0 { // don't list every no-op that a filter matches
-				p.addItems(skipItem(item, reason))
+				p.AddItems(skipItem(item, reason))
 			}
 			continue
 		}
 		if reason := explainTooBroad(selection, m, &change, redirected, req.All); reason != "" {
-			p.addItems(skipItem(item, reason))
+			p.AddItems(skipItem(item, reason))
 			continue
 		}
 
@@ -118,7 +118,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 
 		changed++
 		recipients += countAffected(m, redirected)
-		p.addItems(item)
+		p.AddItems(item)
 
 		if len(change.IDs) == 0 {
 			batchRecipients = 0
@@ -142,7 +142,7 @@ func planMessages(p *plan, req api.MessageRequest) error {
 	if changed == 0 || len(selection.IDs) > 0 || !slices.Contains(irreversibleOps, op) {
 		return nil
 	}
-	return p.requireConfirmation(req.Confirm, fmt.Sprintf("this will %s %s for %s",
+	return p.RequireConfirmation(p.view, p.confirmation(req.Confirm), fmt.Sprintf("this will %s %s for %s",
 		op, english.Plural(changed, "message", ""), english.Plural(recipients, "recipient", "")))
 }
 
@@ -164,7 +164,7 @@ func (p *plan) flushBatch(c *command.MessageChange, recipients []string) {
 	}
 	next := *c
 	next.Recipients = recipients
-	p.addStep(command.KindMessage, next)
+	p.AddStep(command.KindMessage, next)
 	c.IDs = nil
 }
 
@@ -210,7 +210,7 @@ func (p *plan) skipUnselected(s *view.Selection) {
 	for _, id := range s.IDs {
 		if m, ok := p.view.Message(id); ok && !s.Match(m) {
 			item := newItem(ops.Message, id.String(), p.op)
-			p.addItems(skipItem(item, "does not match the other filters"))
+			p.AddItems(skipItem(item, "does not match the other filters"))
 		}
 	}
 }

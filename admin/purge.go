@@ -5,15 +5,16 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
-
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 )
 
 // This file purges messages from the Safety Net. Purging lets an administrator
@@ -61,7 +62,7 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 			kept = append(kept, skipItem(item, reason))
 			continue
 		}
-		p.addItems(item)
+		p.AddItems(item)
 		ids = append(ids, m.ID)
 		// This is only an estimate of the space freed. It's the amount that
 		// counts against the client that sent the message, so it includes an
@@ -74,16 +75,16 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 	}
 
 	// Split the purge into steps, limiting the messages and recipients in each
-	// log entry. A step's itemsEnd is the index in p.items just past its last
+	// log entry. A step's ItemsEnd is the index in p.Items just past its last
 	// message, and tells commit which items to record in the audit trail with
-	// that step. This relies on p.items matching ids one for one, so the
+	// that step. This relies on p.Items matching ids one for one, so the
 	// skipped items must be added afterward.
 	done := 0
 	for _, batch := range p.view.Batches(ids, idsPerEntry) {
 		done += len(batch)
-		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: batch}, itemsEnd: done})
+		p.Steps = append(p.Steps, planning.Step{Kind: command.KindPurge, Body: command.Purge{IDs: batch}, ItemsEnd: done})
 	}
-	p.addItems(kept...)
+	p.AddItems(kept...)
 
 	if len(ids) == 0 {
 		return nil
@@ -93,7 +94,7 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 	if unrestored > 0 {
 		loss += fmt.Sprintf("; users are still missing %d of them after a failover", unrestored)
 	}
-	return p.requireConfirmation(req.Confirm, loss)
+	return p.RequireConfirmation(p.view, p.confirmation(req.Confirm), loss)
 }
 
 // isRetainedOnlyFor reports whether m is in the Safety Net solely because of

@@ -223,9 +223,9 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 			item = skipItem(item, "not suspended")
 		}
 		if op == ops.Suspend && k.Kind() == mail.QueueRelay && !isRelayInUse(p.view, k) {
-			p.warnf("no route or queued mail uses %s, so this holds no mail; check the name with: mailraft queue list", k)
+			p.Warnf("no route or queued mail uses %s, so this holds no mail; check the name with: mailraft queue list", k)
 		}
-		p.addItemAndStep(item, command.KindQueue, command.QueueChange{
+		p.AddItemAndStep(item, command.KindQueue, command.QueueChange{
 			Key:     k,
 			Suspend: op == ops.Suspend,
 			Reason:  tables.Sanitize(req.Reason),
@@ -246,9 +246,9 @@ func (p *plan) warnStillSuspended(resumesAll bool) {
 		cause := phrase.Prefix(" by ", s.By) + phrase.Prefix(": ", s.Reason)
 		switch isGlobal := s.Key == mail.EveryQueue; {
 		case isGlobal && !resumesAll:
-			p.warnf("all queues remain suspended%s; to resume them: mailraft queue resume --all", cause)
+			p.Warnf("all queues remain suspended%s; to resume them: mailraft queue resume --all", cause)
 		case !isGlobal && resumesAll:
-			p.warnf("queue %s remains suspended%s; to resume it: %s",
+			p.Warnf("queue %s remains suspended%s; to resume it: %s",
 				s.Key, cause, phrase.ShellCommand("mailraft queue resume", string(s.Key)))
 		}
 	}
@@ -311,12 +311,12 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 		} else {
 			p.warnSuspended(k)
 		}
-		p.addItems(item)
+		p.AddItems(item)
 
 		// A queue is shown as one item, but a log entry can only cover so many
 		// messages and recipients, so add a command for each batch.
 		for _, batch := range p.view.Batches(deferred[k], idsPerEntry) {
-			p.addStep(command.KindMessage, command.MessageChange{
+			p.AddStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,
 				IDs:    batch,
 				Queue:  k,
@@ -334,7 +334,7 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 func (p *plan) warnSuspended(queues ...mail.QueueKey) {
 	for _, k := range queues {
 		if p.view.Settings().IsSuspended(k) {
-			p.warnf("queue %s is suspended, so its mail will remain queued; see: mailraft queue list", k)
+			p.Warnf("queue %s is suspended, so its mail will remain queued; see: mailraft queue list", k)
 		}
 	}
 }

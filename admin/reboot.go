@@ -46,7 +46,7 @@ func (p *hostPlan) announce(d tables.Database, c api.Copy) {
 	}
 
 	change := command.DatabaseChange{Op: p.op, Name: d.Name, Copies: []api.Copy{{Name: c.Name}}}
-	p.addItemAndStep(newItem(ops.Copy, d.Name+"/"+c.Name, p.op), command.KindDatabase, change)
+	p.AddItemAndStep(newItem(ops.Copy, d.Name+"/"+c.Name, p.op), command.KindDatabase, change)
 }
 
 // handOver plans a switchover from c, whose server is shutting down, to the

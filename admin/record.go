@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail/ops"
@@ -17,21 +18,21 @@ import (
 // logChanges logs a line on this member for each changed object. index is the
 // Raft log index of the change. Values are safe to log because the replicated
 // state contains no passwords.
-func (c *call) logChanges(index uint64, items ...api.ChangeItem) {
+func (s *Server) logChanges(req *api.ChangeRequest, index uint64, items ...api.ChangeItem) {
 	for _, i := range items {
 		if !isAudited(i) {
 			continue
 		}
 		from, to := shortenValues(i.From, i.To)
-		c.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action,
-			"from", from, "to", to, "by", c.req.By, "reason", c.req.Reason, "index", index)
+		s.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action,
+			"from", from, "to", to, "by", req.By, "reason", req.Reason, "index", index)
 	}
 }
 
 // isAudited reports whether i belongs in the audit trail. Replication progress
 // reports for database copies (ops.Report) are excluded because they arrive
 // every few seconds.
-func isAudited(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
+func isAudited(i api.ChangeItem) bool { return planning.IsChange(i) && i.Action != ops.Report }
 
 // Limits on the audit record in a single log entry.
 const (

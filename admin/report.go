@@ -80,7 +80,7 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 	case through == c.DataThrough && !affectsFailures && !affectsQuarantine && req.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
-	p.addItems(item)
+	p.AddItems(item)
 
 	change := command.DatabaseChange{
 		Op:         ops.Report,
@@ -111,7 +111,7 @@ func planCopyReport(p *plan, req api.CopyReport) error {
 		}
 	}
 	// The step isn't committed if the item was skipped or its action is ops.None.
-	p.addStep(command.KindDatabase, change)
+	p.AddStep(command.KindDatabase, change)
 	return nil
 }
 

@@ -35,7 +35,7 @@ var routes = []route{
 	changeRoute("POST /v1/parameters", planParameters),
 	listRoute("GET /v1/domains", listObjects((*tables.View).Domains)),
 	showRoute("GET /v1/domains/{name}", showObject(ops.Domain, lookupDomain)),
-	listRoute("GET /v1/mailboxes", listObjects(uniqueMailboxes)),
+	listRoute("GET /v1/mailboxes", listObjects(view.Mailboxes)),
 	showRoute("GET /v1/mailboxes/{name}", showObject(ops.Mailbox, lookupMailbox)),
 	listRoute("GET /v1/groups", listObjects((*tables.View).Groups)),
 	showRoute("GET /v1/groups/{name}", showObject(ops.Group, lookupGroup)),

@@ -51,7 +51,7 @@ func findStranded(c *call, req api.SalvageRequest) (resp api.Salvage, err error)
 			if err != nil {
 				return resp, err
 			}
-			c.logChanges(result.Index, items...)
+			c.logChanges(c.req, result.Index, items...)
 			items = nil // audit the change once, not once per command
 		}
 		if err := c.openCaughtUpView(); err != nil {

@@ -26,7 +26,7 @@ import (
 func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
 	if !removed.Witness && !slices.ContainsFunc(remainingMembers(p.view.Settings(), removed), staysInShard) {
-		p.warnf("removing the last member of shard %d loses its tracking records; \"mailraft message track\" will no longer find its mail",
+		p.Warnf("removing the last member of shard %d loses its tracking records; \"mailraft message track\" will no longer find its mail",
 			removed.Shard.Number())
 	}
 
@@ -38,14 +38,14 @@ func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) erro
 		text = "without " + removed.Name + ", some mail may be LOST because no other member is known to have it"
 	}
 
-	if !req.Compromised && !p.isConfirmed(req.Confirm, removed.Name) {
+	if !req.Compromised && !p.confirmation(req.Confirm).Covers(removed.Name) {
 		return api.Forbiddenf(
 			"%s. First start any members that are down, or add one to the shard, and wait for them to fetch the mail. If %s has failed, "+
 				"replace it instead. To remove a whole shard, drain its members and wait for its mail to expire. To accept the risk, "+
 				"use %s",
 			text, removed.Name, phrase.ShellCommand("--confirm", removed.Name))
 	}
-	p.warn(text)
+	p.Warn(text)
 	return nil
 }
 
@@ -66,7 +66,7 @@ func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
 	}
 
 	err := c.assessReplacement(m, t)
-	if err != nil || t.Warning == "" || c.isConfirmed(req.Confirm, m.Name) {
+	if err != nil || t.Warning == "" || c.confirmation(req.Confirm).Covers(m.Name) {
 		return err
 	}
 	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To create the token anyway, use %s",

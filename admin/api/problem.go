@@ -64,6 +64,16 @@ func NotFoundf(format string, a ...any) *Problem {
 // Conflictf returns a 409 Problem, for a request that conflicts with the current state.
 func Conflictf(format string, a ...any) *Problem { return Problemf(http.StatusConflict, format, a...) }
 
+// Invalidf returns a 422 Problem, for a well-formed request with an invalid value.
+func Invalidf(format string, a ...any) *Problem {
+	return Problemf(http.StatusUnprocessableEntity, format, a...)
+}
+
+// Unavailablef returns a 503 Problem, for a request that may succeed if it's repeated.
+func Unavailablef(format string, a ...any) *Problem {
+	return Problemf(http.StatusServiceUnavailable, format, a...)
+}
+
 // Forbiddenf returns a 403 Problem, for a request that needs more privileges or
 // an administrator's confirmation.
 func Forbiddenf(format string, a ...any) *Problem {

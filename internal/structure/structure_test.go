@@ -121,6 +121,13 @@ var importTable = []struct {
 		why:  "the only part of admin that commands need",
 	},
 	{pkg: "admin/view", only: []string{"admin/api", "fsm", "internal/directory", "internal/mail"}, why: "reads the state independently of HTTP"},
+	{pkg: "admin/planning", not: []string{"net/http"}, only: []string{"admin/api", "fsm", "internal/mail", "internal/phrase"}, why: "describes a change without committing it"},
+	{
+		pkg:  "admin/directory",
+		not:  []string{"net/http"},
+		only: []string{"admin/api", "admin/planning", "admin/view", "fsm", "internal/directory", "internal/limit", "internal/mail", "internal/phrase"},
+		why:  "plans changes independently of the HTTP server in package admin",
+	},
 	{
 		pkg:  "admin/status",
 		only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail", "internal/phrase"},

@@ -111,7 +111,7 @@ var outageControls = []control{
 		[]string{"TestScripts"}, "repeated outages keep mail from being returned"},
 	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = d.expiryOf(j)", New: ""},
 		[]string{"TestOldMessageIsRetriedDuringGracePeriod"}, "queued mail is returned in the first seconds after an outage"},
-	{build.Edit{File: "admin/parameterloss.go", Old: "if len(losses) == 0 {", New: "if true {"},
+	{build.Edit{File: "admin/directory/parameterloss.go", Old: "if len(losses) == 0 {", New: "if true {"},
 		[]string{"TestParametersThatRemoveMailImmediatelyNeedConfirmation"}, "a wrong unit deletes the Safety Net"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "m.InService() || isDrainedVoter", New: "m.InService() || false && isDrainedVoter"},
 		[]string{"TestScripts/drain-mail"}, "all mail is refused while one member is drained and another one is down"},

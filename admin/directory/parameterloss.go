@@ -1,16 +1,17 @@
-package admin
+package directory
 
 import (
 	"fmt"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
-
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
+	"mailraft/admin/view"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
-	"mailraft/internal/phrase"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // This file guards against parameter changes that destroy mail. Three
@@ -31,9 +32,9 @@ const (
 
 // checkLosses checks whether switching to the parameters in next would delete
 // or bounce mail, or delete tracking records, within lossWindow. If so, it
-// calls requireConfirmation with confirm, the value of --confirm.
-func (p *plan) checkLosses(next params.Params, confirm string) error {
-	old, soon := p.view.Params(), p.now.Add(lossWindow)
+// requires confirmation.
+func checkLosses(p *planning.Plan, c Cluster, next params.Params, confirm planning.Confirmation) error {
+	old, soon := c.View.Params(), view.AsOf(c.View).Time.Add(lossWindow)
 	var losses []string
 	addLoss := func(format string, count int, isLowerBound bool) {
 		amount := english.Plural(count, "message", "")
@@ -46,11 +47,11 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 	}
 
 	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
-		n := countFinishedBefore(p.view, soon.Add(-next.SafetyNetHoldTime))
+		n := countFinishedBefore(c.View, soon.Add(-next.SafetyNetHoldTime))
 		addLoss("deletes %s from the Safety Net", n, n == maxLossCount)
 	}
 	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
-		n := countQueuedBefore(p.view, soon.Add(-next.MessageExpirationTimeout))
+		n := countQueuedBefore(c.View, soon.Add(-next.MessageExpirationTimeout))
 		addLoss("bounces %s from the queue after one more attempt", n, n == maxLossCount)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
@@ -58,7 +59,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 		// count is a lower bound if the search stopped early or some members
 		// didn't respond.
 		expiring := api.Filter{OlderThan: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
-		found, err := p.Tracking(p.ctx, expiring)
+		found, err := c.Tracking(expiring)
 		if err != nil {
 			return err
 		}
@@ -72,21 +73,7 @@ func (p *plan) checkLosses(next params.Params, confirm string) error {
 	if len(losses) == 0 {
 		return nil
 	}
-	return p.requireConfirmation(confirm, "this change "+english.WordSeries(losses, "and"))
-}
-
-// requireConfirmation adds loss, a description of what the change would
-// destroy, to the plan's warnings. It also returns loss as an error, unless
-// confirm is the cluster's name or this is a dry run.
-func (p *plan) requireConfirmation(confirm, loss string) error {
-	p.warn(loss)
-	p.needsConfirmation = true // lets a client tell from a dry run that it must ask
-	name := p.view.Settings().Boundary.Name
-	if p.isConfirmed(confirm, name) {
-		return nil
-	}
-	return api.Forbiddenf("%s. No changes made. Check the values, then add %s to proceed",
-		loss, phrase.ShellCommand("--confirm", name))
+	return p.RequireConfirmation(c.View, confirm, "this change "+english.WordSeries(losses, "and"))
 }
 
 // countFinishedBefore counts the messages that finished, or were delivered to a

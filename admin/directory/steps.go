@@ -1,9 +1,10 @@
-package admin
+package directory
 
 import (
 	"slices"
 	"strings"
 
+	"mailraft/admin/planning"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
@@ -21,7 +22,7 @@ import (
 // These limit the size of a log entry. A group member counts as a fraction of
 // an object, so membersPerEntry members fill an entry.
 const (
-	objectsPerEntry     = 200
+	ObjectsPerEntry     = 200
 	membersPerEntry     = 5000
 	maxDependentObjects = 1000 // for the entry with the changes that depend on each other
 )
@@ -39,13 +40,13 @@ const (
 )
 
 // addSteps adds the domain, mailbox and group changes to the plan.
-func (d *directoryPlan) addSteps() {
-	// Never split a set, even if it exceeds objectsPerEntry.
+func (d *draft) addSteps() {
+	// Never split a set, even if it exceeds ObjectsPerEntry.
 	batches := [][]addressChange{nil}
 	batchSize := 0
 	for _, set := range d.orderChanges() {
 		_, size := combineChanges(set)
-		if size > 0 && batchSize > 0 && batchSize+size > objectsPerEntry {
+		if size > 0 && batchSize > 0 && batchSize+size > ObjectsPerEntry {
 			batches, batchSize = append(batches, nil), 0
 		}
 		batches[len(batches)-1] = append(batches[len(batches)-1], set...)
@@ -56,29 +57,29 @@ func (d *directoryPlan) addSteps() {
 	nextGroupVersion := b.LastGroupVersion + 1
 	for _, batch := range batches {
 		for _, c := range batch {
-			d.addItems(c.item)
+			d.AddItems(c.item)
 		}
 		entry, size := combineChanges(batch)
 		if size == 0 {
 			continue
 		}
 
-		entry.Force, entry.IfVersion = d.force, fsm.DirectoryVersion(d.view.Tables, entry)
+		entry.Force, entry.IfVersion = d.opts.Force, fsm.DirectoryVersion(d.view.Tables, entry)
 		entry.Partial = len(batches) > 1 && len(d.domainChanges.Domains)+len(d.domainChanges.Remove) > 0
-		if len(d.removedKeys) > 0 && !d.force {
+		if len(d.removedKeys) > 0 && !d.opts.Force {
 			// Someone could add a removed address to a group after
 			// checkMemberships has run. Our own writes advance the version too.
 			entry.GroupsAsOf = nextGroupVersion
 		}
 		nextGroupVersion += uint64(len(entry.Groups))
-		d.addStep(command.KindDirectory, entry)
+		d.AddStep(command.KindDirectory, entry)
 	}
 }
 
 // combineChanges returns one command for changes, and its size in objects.
 func combineChanges(changes []addressChange) (entry command.Directory, size int) {
 	for _, c := range changes {
-		if isChange(c.item) {
+		if planning.IsChange(c.item) {
 			c.appendTo(&entry)
 			size += c.size
 		}
@@ -88,9 +89,9 @@ func combineChanges(changes []addressChange) (entry command.Directory, size int)
 
 // orderChanges returns the plan's changes in the order in which to commit
 // them, as sets that must each be atomic.
-func (d *directoryPlan) orderChanges() [][]addressChange {
+func (d *draft) orderChanges() [][]addressChange {
 	all := slices.Concat(d.domainEdits, d.addressChanges)
-	if _, size := combineChanges(all); size <= objectsPerEntry {
+	if _, size := combineChanges(all); size <= ObjectsPerEntry {
 		return [][]addressChange{all}
 	}
 
@@ -107,7 +108,7 @@ func (d *directoryPlan) orderChanges() [][]addressChange {
 	if _, err := command.Encode(command.KindDirectory, entry); err == nil && size <= maxDependentObjects {
 		dependents = [][]addressChange{together}
 	} else {
-		d.warnf("too many groups, aliases and domains change to commit them at once; those that depend on each other may briefly bounce mail")
+		d.Warnf("too many groups, aliases and domains change to commit them at once; those that depend on each other may briefly bounce mail")
 	}
 	return slices.Concat(phases[addToChangedDomains], phases[addMailboxes], dependents, phases[removeMailboxes])
 }

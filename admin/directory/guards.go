@@ -1,10 +1,11 @@
-package admin
+package directory
 
 import (
 	"slices"
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -26,8 +27,8 @@ import (
 // guardCopies checks separately for changes to those.
 //
 // d.view is the state before the import. The file being imported is either the
-// cluster's settings or, if d.source is set, an address list of that name from
-// another system.
+// cluster's settings or, if Options.Source is set, an address list from another
+// system.
 
 const (
 	// maxAffectedPercent is the percentage of addresses that an import can
@@ -42,7 +43,7 @@ const (
 
 // guardImport requires "force" if the import removes or moves too many
 // addresses. It must run after checkAddresses, which sets d.removedKeys.
-func (d *directoryPlan) guardImport(after *plannedDirectory) {
+func (d *draft) guardImport(after *plannedDirectory) {
 	d.guardSkipped()
 
 	// First compare the removals with the number of addresses that this import
@@ -51,7 +52,7 @@ func (d *directoryPlan) guardImport(after *plannedDirectory) {
 	// changes, because we may have read it while it was still being written.
 	if n := len(d.removedKeys); n > 0 {
 		own, origin := d.countOwnAddresses()
-		isList := d.source != ""
+		isList := d.opts.Source.Name != ""
 		if isLargeShare(n, own) && (isList || !isRoutine(n, own)) {
 			d.requireForceForMassChange("removes", d.removedKeys, own, origin)
 			return
@@ -74,17 +75,17 @@ func isLargeShare(affected, total int) bool { return affected*100 > total*maxAff
 // half of the total.
 func isRoutine(affected, total int) bool { return affected <= maxRoutineChanges && 2*affected < total }
 
-func (d *directoryPlan) requireForceForMassChange(verb string, affected []string, total int, origin string) {
+func (d *draft) requireForceForMassChange(verb string, affected []string, total int, origin string) {
 	examples := strings.Join(affected[:min(len(affected), 3)], ", ")
-	d.requireForce(ops.Import, d.source, "the import %s %d of the %d addresses %s (more than %d%%), including %s",
+	d.requireForce(ops.Import, d.opts.Source.Name, "the import %s %d of the %d addresses %s (more than %d%%), including %s",
 		verb, len(affected), total, origin, maxAffectedPercent, examples)
 }
 
 // countOwnAddresses returns the number of addresses that the import manages,
 // and a phrase describing them for use in an error.
-func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
-	if d.source != "" {
-		return d.countImported(d.source), "imported from " + d.source
+func (d *draft) countOwnAddresses() (n int, origin string) {
+	if d.opts.Source.Name != "" {
+		return CountImported(d.view, d.opts.Source.Name), "imported from " + d.opts.Source.Name
 	}
 
 	// A settings file manages the objects it lists and all manually created
@@ -96,7 +97,7 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 			own[key] = true
 		}
 	}
-	for m := range uniqueMailboxes(d.view) {
+	for m := range view.Mailboxes(d.view) {
 		for _, key := range m.Keys() {
 			if m.IsManual() {
 				own[key] = true
@@ -113,7 +114,7 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 
 // movedAddresses returns the keys in known whose mail would no longer reach any
 // of its current destinations.
-func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) (moved []string) {
+func (d *draft) movedAddresses(known []string, after *plannedDirectory) (moved []string) {
 	// Only resolve addresses whose own mailbox, group or domain the import
 	// writes or removes. after.mailboxes and after.groups hold just those
 	// objects, by key, with nil for a removal.
@@ -130,10 +131,9 @@ func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) 
 }
 
 // isMoved reports whether mail for address would no longer reach any of its
-// current destinations. Nobody can force the settings file, so it may change a
-// relay domain's next hop without that counting as a move.
-func (d *directoryPlan) isMoved(after *plannedDirectory, address string) bool {
-	if d.isDeclared {
+// current destinations. See also Options.AllowNextHopChanges.
+func (d *draft) isMoved(after *plannedDirectory, address string) bool {
+	if d.opts.AllowNextHopChanges {
 		return directory.IsMoved(withPlannedHops{Lookup: d.view, planned: after}, after, address)
 	}
 	return directory.IsMoved(d.view, after, address)
@@ -159,7 +159,7 @@ func (l withPlannedHops) Domain(key string) (api.Domain, bool) {
 // before the import. Besides existing mailboxes, aliases and groups, this
 // includes users who already receive mail but whose mailboxes the import lists
 // for the first time.
-func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
+func (d *draft) knownAddresses(after *plannedDirectory) []string {
 	keys := slices.AppendSeq(slices.Collect(d.view.MailboxKeys()), d.view.GroupKeys())
 
 	// Go through the mailboxes that the import changes. Each appears under all
@@ -187,14 +187,14 @@ func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 // That happens when its entry is skipped, for example because the user has set
 // up forwarding that we can't import. Keeping the old entry instead would
 // silently ignore the forwarding, or leave a newly restricted group open.
-func (d *directoryPlan) guardSkipped() {
+func (d *draft) guardSkipped() {
 	keys := slices.DeleteFunc(slices.Clone(d.removedKeys), func(key string) bool { return !d.listedKeys[key] })
 	if len(keys) == 0 {
 		return
 	}
 	slices.Sort(keys)
 	names := mail.Truncate(strings.Join(slices.Compact(keys), ", "), maxNameListBytes)
-	d.requireForce(ops.Import, d.source,
+	d.requireForce(ops.Import, d.opts.Source.Name,
 		"the import would remove %s because of skipped entries; to keep receiving their mail, change those entries, "+
 			"or add the addresses by hand after forcing the import", names)
 }
@@ -202,7 +202,7 @@ func (d *directoryPlan) guardSkipped() {
 // guardUnlisted requires "force" if a domain accepts mail for addresses not in
 // the directory and the plan would reject or reroute that mail. We can't count
 // those addresses, and they might include every user.
-func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
+func (d *draft) guardUnlisted(after *plannedDirectory) {
 	domains := slices.Collect(d.view.Domains())
 	// A default route to a database serves the users of every unlisted domain,
 	// and adding one of those domains overrides it.
@@ -230,16 +230,15 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 
 // intendsToMove reports whether the plan clearly means to change what happens to
 // mail for unlisted, which stands for the unlisted addresses in domain x.
-func (d *directoryPlan) intendsToMove(x api.Domain, unlisted string, after *plannedDirectory) bool {
+func (d *draft) intendsToMove(x api.Domain, unlisted string, after *plannedDirectory) bool {
 	hadCatchAll := len(resolveCatchAll(d.view, unlisted)) > 0
-	if d.isImport {
+	if !d.opts.AllowRerouting {
 		// A catch-all may move to another mailbox, since it doesn't receive real
 		// users' mail.
 		return hadCatchAll && hasCatchAllToMailbox(after, unlisted) || slices.Contains(d.newlyRestrictedDomains, x.Key())
 	}
 
-	// A command names the new database or next hop itself, so it may reroute the
-	// mail, as long as each address still reaches its own user.
+	// Each address must still reach its own user.
 	next, remains := after.Domain(x.Key())
 	resolved, isSingle := directory.ResolveOne(after, unlisted)
 	switch {
@@ -270,7 +269,7 @@ func hasCatchAllToMailbox(l directory.Lookup, unlisted string) bool {
 // whether or not the copy's name changes. This applies to passive copies too,
 // since the next failover would send all of the database's mail there. It also
 // requires "force" to abandon mailboxes that only one copy has.
-func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
+func (d *draft) guardCopies(put command.DatabaseChange) {
 	current, _ := d.view.Database(put.Name)
 	for _, u := range abandonedMailboxes(current, put) {
 		d.requireForce(ops.Copy, current.Name+"/"+u.Copy, "database %s: %s", current.Name, api.DescribeUnreplicated(u))

@@ -1,10 +1,13 @@
-package admin
+package directory
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
+	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
@@ -19,34 +22,20 @@ import (
 // settings. It never selects the active copy, resumes automatic failover or
 // sets a copy's data-through time.
 
-// surplus lists the things that exist in the cluster but are missing from a document.
-type surplus struct {
-	parameters []string // only those with non-default values
-	databases  []tables.Database
-	copies     map[string][]string // keyed by database name as spelled in the document
-	objects    []api.ObjectName    // next hops, domains, mailboxes and groups
-}
-
-// findSurplus returns what the import should remove. Unless req.Prune is set,
-// the result is empty and each candidate gets a warning instead.
+// FindSurplus returns what exists in the cluster but is missing from doc. Unless
+// prune is set, the result is empty and each candidate gets a warning instead.
 //
 // If the document omits a list (nil), all objects of that kind are kept,
 // whereas an empty list makes them all surplus. Addresses that were imported
-// from a source are kept too. If req is itself an import from a source, there's
-// no surplus.
-func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
-	if req.Source != "" {
-		return s
-	}
-
-	doc, v := req.Document, d.view
+// from a source are kept too.
+func FindSurplus(v *tables.View, doc api.Document, prune bool) (s Removals, warnings []string) {
 	// shouldRemove reports whether to remove an existing object. If only the
 	// lack of --prune prevents that, it adds a warning.
 	shouldRemove := func(kind ops.Object, name string, isMissing bool) bool {
-		if isMissing && !req.Prune {
-			d.warnf("%s %s is not in the file; use --prune to remove it", kind, name)
+		if isMissing && !prune {
+			warnings = append(warnings, fmt.Sprintf("%s %s is not in the file; use --prune to remove it", kind, name))
 		}
-		return isMissing && req.Prune
+		return isMissing && prune
 	}
 
 	for _, x := range params.Parameters {
@@ -78,7 +67,7 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	listed := objectKeys(doc)
 	addIfSurplus := func(kind ops.Object, name, key string, listedOnly bool) {
 		if shouldRemove(kind, name, listedOnly && !listed[api.ObjectName{Kind: kind, Name: key}]) {
-			s.objects = append(s.objects, api.ObjectName{Kind: kind, Name: name})
+			s.Objects = append(s.Objects, api.ObjectName{Kind: kind, Name: name})
 		}
 	}
 	for x := range v.NextHops() {
@@ -87,14 +76,14 @@ func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
 	for x := range v.Domains() {
 		addIfSurplus(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
 	}
-	for x := range uniqueMailboxes(v) {
+	for x := range view.Mailboxes(v) {
 		addIfSurplus(ops.Mailbox, x.Address, x.Key(), doc.Mailboxes != nil && x.IsManual())
 	}
 	for x := range v.Groups() {
 		addIfSurplus(ops.Group, x.Address, x.Key(), doc.Groups != nil && len(x.Sources) == 0)
 	}
 
-	return s
+	return s, warnings
 }
 
 // objectKeys returns the set of directory objects in doc. Each one's Name is
@@ -128,34 +117,34 @@ func changesParameter(v *tables.View, name, value string) bool {
 // importParameters plans to set the parameters that differ from the document,
 // and to reset the surplus ones. Unchanged parameters aren't set explicitly, so
 // they'll pick up any future change to their defaults. A change that would
-// destroy mail requires req.Confirm.
+// destroy mail requires opts.Confirm.
 //
 // It reports whether the plan shortens safety-net-hold-time. If so, the caller
 // must change the database copies first, because a copy's deliberate lag must
 // never exceed the hold time.
-func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHoldTime bool, err error) {
+func importParameters(p *planning.Plan, c Cluster, values map[string]string, opts Options) (shortensHoldTime bool, err error) {
 	set := map[string]string{}
-	for name, value := range req.Document.Parameters {
-		if changesParameter(p.view, name, value) {
+	for name, value := range values {
+		if changesParameter(c.View, name, value) {
 			set[name] = value
 		}
 	}
-	for _, name := range extra.parameters {
+	for _, name := range opts.Remove.parameters {
 		set[name] = ""
 	}
 	if len(set) == 0 {
 		return false, nil
 	}
-	return planValues(p, set, req.Confirm)
+	return planValues(p, c, set, opts)
 }
 
 // importDatabases plans to add or update databases. Turning off recipient
 // verification rejects every address that isn't listed yet, so those steps are
 // returned separately, to be committed after the addresses.
-func (d *directoryPlan) importDatabases(databases []api.DocumentDatabase, extra surplus) (*plan, error) {
-	last := &plan{call: d.call}
+func (d *draft) importDatabases(c Cluster, databases []api.DocumentDatabase) (*planning.Plan, error) {
+	last := new(planning.Plan)
 	for _, x := range databases {
-		put := d.importDatabaseCommand(x, extra)
+		put := d.importDatabaseCommand(x)
 		d.guardCopies(put)
 
 		current, _ := d.view.Database(x.Name)
@@ -163,9 +152,9 @@ func (d *directoryPlan) importDatabases(databases []api.DocumentDatabase, extra 
 		if stopsVerifying {
 			put.Verify = nil
 		}
-		err := d.putDatabase(d.verifyCheck, put)
+		err := putDatabase(&d.Plan, c, d.verifyCheck, put)
 		if err == nil && stopsVerifying {
-			err = last.putDatabase(d.verifyCheck, command.DatabaseChange{Name: x.Name, Verify: x.Verify})
+			err = putDatabase(last, c, d.verifyCheck, command.DatabaseChange{Name: x.Name, Verify: x.Verify})
 		}
 		if err != nil {
 			return nil, err
@@ -177,10 +166,10 @@ func (d *directoryPlan) importDatabases(databases []api.DocumentDatabase, extra 
 // importDatabaseCommand returns the command that creates or updates database x.
 // If x omits Verify or TestMailbox, that setting is left unchanged. A copy that
 // x lists has its settings replaced, and one that x omits is kept unless it's
-// in extra.
-func (d *directoryPlan) importDatabaseCommand(x api.DocumentDatabase, extra surplus) command.DatabaseChange {
+// in Options.Remove.
+func (d *draft) importDatabaseCommand(x api.DocumentDatabase) command.DatabaseChange {
 	current, exists := d.view.Database(x.Name)
-	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: extra.copies[x.Name]}
+	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: d.opts.Remove.copies[x.Name]}
 	for _, c := range x.Copies {
 		c.DataThrough = 0 // keeps the stored time, except that a passive copy with a new address starts with none
 
@@ -193,7 +182,7 @@ func (d *directoryPlan) importDatabaseCommand(x api.DocumentDatabase, extra surp
 		wasLive := old != nil && old.Live && old.Addr == c.Addr
 		if c.Live && exists && !wasLive {
 			c.Live = false
-			d.warnf(`copy %s/%s is imported without live replication; if it is in sync, use "database copy set"`, x.Name, c.Name)
+			d.Warnf(`copy %s/%s is imported without live replication; if it is in sync, use "database copy set"`, x.Name, c.Name)
 		}
 		put.Copies = append(put.Copies, c)
 	}

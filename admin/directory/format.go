@@ -1,12 +1,13 @@
-package admin
+package directory
 
 import (
 	"strings"
 
-	"github.com/dustin/go-humanize/english"
-
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
 	"mailraft/internal/phrase"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // These functions format directory objects as the old and new values shown for
@@ -54,4 +55,25 @@ func formatMailbox(m api.Mailbox) string {
 func formatGroup(g api.AddressGroup) string {
 	members := english.Plural(len(g.Members), "member", "" /* plural */) + ": " + strings.Join(g.Members, ",")
 	return members + phrase.Prefix(" source=", strings.Join(g.Sources, ","))
+}
+
+// formatDatabaseSettings describes d's settings for the list of changes in a plan.
+func formatDatabaseSettings(d tables.Database) string {
+	var words []string
+	if d.Verify {
+		words = append(words, "verify")
+	}
+	if d.TestMailbox != "" {
+		words = append(words, "test-mailbox="+d.TestMailbox)
+	}
+	return strings.Join(words, " ")
+}
+
+// formatCopy describes the settings of the named copy, or returns "" if d has
+// no such copy.
+func formatCopy(d tables.Database, name string) string {
+	if c := d.Copy(name); c != nil {
+		return c.Text()
+	}
+	return ""
 }

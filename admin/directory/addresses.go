@@ -1,20 +1,22 @@
-package admin
+package directory
 
 import (
-	"net/http"
+	"cmp"
 	"slices"
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
-// This file contains the part of directoryPlan that handles mailboxes and
-// groups. These changes can't be planned one at a time, because an address can
+// This file contains the part of draft that handles mailboxes and groups.
+// These changes can't be planned one at a time, because an address can
 // move between objects and groups refer to other addresses. Instead, we collect
 // them in d.addressChanges, check them together (checkAddresses), and then
 // split them into Raft log entries (addSteps). The checks see the
@@ -30,17 +32,31 @@ type addressChange struct {
 	key      string   // key of the object's main address
 	before   []string // keys of its addresses before the change
 	after    []string // keys of its addresses after the change; nil for a removal
-	size     int      // how much it counts toward objectsPerEntry
+	size     int      // how much it counts toward ObjectsPerEntry
 	appendTo func(*command.Directory)
+}
+
+// putAddresses plans to write doc's mailboxes and groups, and to remove those in
+// Options.Remove.
+func (d *draft) putAddresses(doc api.Document) {
+	for _, m := range mailboxesWithAliases(d.view, doc) {
+		if m, ok := d.completeMailbox(m); ok {
+			d.putMailbox(m)
+		}
+	}
+	for _, g := range doc.Groups {
+		d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members, Sources: g.Sources})
+	}
+	d.removeAddresses(d.opts.Remove.Objects)
 }
 
 // putMailbox plans to add or update a mailbox on behalf of an administrator. It
 // keeps the mailbox's sources. Imports of address lists use importMailbox
 // instead.
-func (d *directoryPlan) putMailbox(x api.Mailbox) {
-	old, ok := d.existingMailbox(x.Address)
+func (d *draft) putMailbox(x api.Mailbox) {
+	old, ok := existingMailbox(d.view, x.Address)
 	origin := old
-	if d.isImport && x.Sources != nil { // recorded by an export
+	if x.Sources != nil { // recorded by an export
 		origin = x
 	}
 	if d.writeMailbox(old, ok, x.KeepSources(origin)) {
@@ -50,7 +66,7 @@ func (d *directoryPlan) putMailbox(x api.Mailbox) {
 
 // writeMailbox plans to store next, replacing old if it exists. Both have the
 // same address. It reports whether anything changes.
-func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
+func (d *draft) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{
 		key:      next.Key(),
@@ -63,8 +79,7 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 	}
 	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
 	// Mail is delivered to the stored spelling, which may matter to the server.
-	// A command's argument only identifies the mailbox, but a file defines it.
-	if exists && d.isImport && old.Address != next.Address {
+	if exists && !d.opts.KeepSpelling && old.Address != next.Address {
 		item.From += " address=" + old.Address
 		item.To += " address=" + next.Address
 	}
@@ -72,13 +87,13 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 	if next.Validate() == nil { // otherwise checkChange has reported the error, and checkAddresses needs valid addresses
 		d.addressChanges = append(d.addressChanges, c)
 	}
-	return isChange(c.item)
+	return planning.IsChange(c.item)
 }
 
 // putGroup is like putMailbox, but for a group.
-func (d *directoryPlan) putGroup(x api.AddressGroup) {
+func (d *draft) putGroup(x api.AddressGroup) {
 	old, ok := d.view.Group(x.Key(), directory.CurrentVersion)
-	if ok || !d.isImport {
+	if ok {
 		x.Sources = old.Sources
 	}
 	if d.writeGroup(old, ok, x) {
@@ -87,12 +102,12 @@ func (d *directoryPlan) putGroup(x api.AddressGroup) {
 }
 
 // writeGroup is like writeMailbox, but for a group, which doesn't belong to a database.
-func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
+func (d *draft) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
 	next.Version = 0 // assigned by the state machine
 	c := addressChange{
 		key:      next.Key(),
 		after:    []string{next.Key()},
-		size:     1 + len(next.Members)*objectsPerEntry/membersPerEntry,
+		size:     1 + len(next.Members)*ObjectsPerEntry/membersPerEntry,
 		appendTo: func(c *command.Directory) { c.Groups = append(c.Groups, next) },
 	}
 	if exists {
@@ -106,21 +121,21 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 	}
 
 	if domain := d.domainOf(next.Address); next.IsCatchAll() && !domain.RejectsUnlisted() {
-		d.warnf("catch-all %s will not receive mail while its domain uses --any-mailbox or --verify, "+
+		d.Warnf("catch-all %s will not receive mail while its domain uses --any-mailbox or --verify, "+
 			"because the directory cannot tell which addresses exist", next.Address)
 	}
 
-	return isChange(c.item)
+	return planning.IsChange(c.item)
 }
 
-func (d *directoryPlan) removeMailbox(name string) {
-	x, ok := d.existingMailbox(name)
+func (d *draft) removeMailbox(name string) {
+	x, ok := existingMailbox(d.view, name)
 	d.removeObject(ops.Mailbox, name, ok, formatMailbox(x), x.Keys())
 	d.warnImported(x.SourceNames(), ops.Mailbox, name)
 }
 
-func (d *directoryPlan) removeGroup(name string) {
-	x, ok := lookupGroup(d.view, name)
+func (d *draft) removeGroup(name string) {
+	x, ok := d.view.Group(directory.AddressKey(name), directory.CurrentVersion)
 	d.removeObject(ops.Group, name, ok, formatGroup(x), []string{x.Key()})
 	d.warnImported(x.Sources, ops.Group, name)
 }
@@ -128,9 +143,9 @@ func (d *directoryPlan) removeGroup(name string) {
 // removeObject plans the removal of a mailbox or group. from describes the
 // object for display, and keys lists its address keys, starting with the main
 // address.
-func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, from string, keys []string) {
+func (d *draft) removeObject(kind ops.Object, name string, exists bool, from string, keys []string) {
 	if !exists {
-		d.fail(http.StatusNotFound, kind, name, "%s %q not found", kind, name)
+		d.fail(kind, name, api.NotFoundf("%s %q not found", kind, name))
 		return
 	}
 	d.addressChanges = append(d.addressChanges, addressChange{
@@ -146,9 +161,9 @@ func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, 
 
 // existingMailbox returns the mailbox that currently has the given main
 // address. It doesn't match aliases.
-func (d *directoryPlan) existingMailbox(address string) (api.Mailbox, bool) {
+func existingMailbox(v *tables.View, address string) (api.Mailbox, bool) {
 	key := directory.AddressKey(address)
-	m, ok := d.view.Mailbox(key)
+	m, ok := v.Mailbox(key)
 	if !ok || m.Key() != key {
 		return api.Mailbox{}, false
 	}
@@ -157,7 +172,7 @@ func (d *directoryPlan) existingMailbox(address string) (api.Mailbox, bool) {
 
 // domainOf returns the domain of address as it will be once the plan is
 // applied, or the zero value if there won't be one.
-func (d *directoryPlan) domainOf(address string) api.Domain {
+func (d *draft) domainOf(address string) api.Domain {
 	key := directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
 	domain, _ := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(key)
 	return domain
@@ -166,9 +181,9 @@ func (d *directoryPlan) domainOf(address string) api.Domain {
 // warnImported warns that the next import may undo a manual change to an
 // object. sources names the address lists that the object was imported from. If
 // there are none, warnImported does nothing.
-func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
+func (d *draft) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
-		d.warnf("%s %s was imported from %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
+		d.Warnf("%s %s was imported from %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
 	}
 }
 
@@ -177,7 +192,7 @@ func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name str
 // can't have mailboxes, and removed addresses that are still members of a
 // group. It also sets d.removedKeys to the addresses that will no longer exist,
 // for use by addSteps and guardImport.
-func (d *directoryPlan) checkAddresses() {
+func (d *draft) checkAddresses() {
 	var all command.Directory
 	kept := map[string]bool{}                // address keys that the changed objects will have
 	changed := map[command.ObjectName]bool{} // changed objects, by kind and key
@@ -188,7 +203,7 @@ func (d *directoryPlan) checkAddresses() {
 		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
 		for _, k := range c.after {
 			kept[k] = true
-			if err := directory.CheckAddressDomain(domains, k); err != nil && isChange(c.item) {
+			if err := directory.CheckAddressDomain(domains, k); err != nil && planning.IsChange(c.item) {
 				d.failInvalid(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
@@ -199,7 +214,7 @@ func (d *directoryPlan) checkAddresses() {
 	// stays. The loop above covers mailboxes that the plan changes. The rest
 	// need a second pass, since the changes can be in any order.
 	for _, c := range d.addressChanges {
-		_, isMailbox := d.existingMailbox(c.key)
+		_, isMailbox := existingMailbox(d.view, c.key)
 		hasUntouchedMailbox := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
 		if c.item.Kind == ops.Group && hasUntouchedMailbox {
 			kept[c.key] = true
@@ -222,8 +237,8 @@ func (d *directoryPlan) checkAddresses() {
 	d.checkMemberships(all.Groups, changed, domains)
 }
 
-func (d *directoryPlan) failInvalid(kind ops.Object, name, reason string) {
-	d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %s", kind, name, reason)
+func (d *draft) failInvalid(kind ops.Object, name, reason string) {
+	d.fail(kind, name, api.Invalidf("%s %s: %s", kind, name, reason))
 }
 
 // checkMemberships requires --force if a group would still contain a removed
@@ -235,7 +250,7 @@ func (d *directoryPlan) failInvalid(kind ops.Object, name, reason string) {
 // It ignores domains that accept addresses not listed in the directory, whether
 // unconditionally (AnyMailbox) or after checking with the mailbox server
 // (Verify).
-func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
+func (d *draft) checkMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
 	domains func(string) (api.Domain, bool)) {
 	groupsOf := map[string][]string{} // key of an address that will bounce -> groups that contain it
 	for _, k := range d.removedKeys {
@@ -273,3 +288,73 @@ func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map
 
 // maxNameListBytes limits the length of a list of addresses in an error or warning.
 const maxNameListBytes = 200
+
+// completeMailbox fills in m's database if it's empty. An existing mailbox
+// keeps its database. A new one gets Options.Database, falling
+// back to its domain's. In a relay domain it stays empty, because the mail goes
+// to a next hop.
+//
+// If the domain can't have mailboxes, completeMailbox records a problem and
+// returns false.
+func (d *draft) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
+	if m.Database != "" {
+		return m, true
+	}
+	if old, ok := existingMailbox(d.view, m.Address); ok {
+		m.Database = old.Database
+		return m, true
+	}
+	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.view.Tables, d.domainChanges), m.Address); err != nil {
+		d.failInvalid(ops.Mailbox, m.Address, err.Error())
+		return m, false
+	}
+	if domain := d.domainOf(m.Address); domain.Kind == api.Accepted {
+		m.Database = cmp.Or(d.opts.Database, domain.Database)
+	}
+	return m, true
+}
+
+// mailboxesWithAliases returns the mailboxes in doc. A mailbox whose Aliases is
+// nil, rather than empty, keeps its existing aliases, except for addresses that
+// doc uses elsewhere.
+func mailboxesWithAliases(v *tables.View, doc api.Document) []api.Mailbox {
+	used := usedAddresses(doc)
+	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
+	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))
+	for i, m := range doc.Mailboxes {
+		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases, Sources: m.Sources}
+		if old, exists := existingMailbox(v, m.Address); exists && m.Aliases == nil {
+			mailboxes[i].Aliases = slices.DeleteFunc(slices.Clone(old.Aliases), isUsed)
+		}
+	}
+	return mailboxes
+}
+
+// usedAddresses returns the keys of all mailbox, alias and group addresses in doc.
+func usedAddresses(doc api.Document) map[string]bool {
+	used := map[string]bool{}
+	for _, m := range doc.Mailboxes {
+		for _, k := range (api.Mailbox{Address: m.Address, Aliases: m.Aliases}).Keys() {
+			used[k] = true
+		}
+	}
+	for _, g := range doc.Groups {
+		used[directory.AddressKey(g.Address)] = true
+	}
+	return used
+}
+
+// removeAddresses plans the removal of the mailboxes and groups in objects.
+func (d *draft) removeAddresses(objects []api.ObjectName) {
+	for _, n := range objects {
+		switch n.Kind {
+		case ops.Mailbox:
+			d.removeMailbox(n.Name)
+		case ops.Group:
+			d.removeGroup(n.Name)
+		case ops.Domain, ops.NextHop: // handled by addDomains and removeNextHops
+		default:
+			d.fail(n.Kind, n.Name, api.Invalidf("unknown object type %q", n.Kind))
+		}
+	}
+}

@@ -1,7 +1,8 @@
-package admin
+package directory
 
 import (
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
@@ -18,7 +19,7 @@ type plannedDirectory struct {
 }
 
 // newPlannedDirectory returns the directory as it will be once d is committed.
-func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
+func (d *draft) newPlannedDirectory() *plannedDirectory {
 	p := &plannedDirectory{
 		current:   d.view,
 		domains:   d.plannedDomains(),
@@ -33,7 +34,7 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 	// wipe it out.
 	var written command.Directory
 	for _, c := range d.addressChanges {
-		if !isChange(c.item) {
+		if !planning.IsChange(c.item) {
 			continue
 		}
 		// A removal adds nothing to written.Mailboxes or written.Groups.
@@ -63,7 +64,7 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 //
 // As in the replicated state, a domain inherits Verify from its mailbox
 // database. The exception is the default route.
-func (d *directoryPlan) plannedDomains() map[string]api.Domain {
+func (d *draft) plannedDomains() map[string]api.Domain {
 	domains := map[string]api.Domain{}
 	for x := range d.view.Domains() {
 		domains[x.Key()] = x

@@ -1,13 +1,13 @@
-package admin
+package directory
 
 import (
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm"
+	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/phrase"
@@ -17,16 +17,17 @@ import (
 // the address, and is then sent without its TLS policy and login. This file
 // guards against that for commands, imports and the settings file alike.
 
-// removeNextHops plans to remove the next hops in gone, as part of a change that
-// also writes doc. It must be called after the databases and domains are planned.
-func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
-	removals := slices.DeleteFunc(slices.Clone(gone.objects), func(n api.ObjectName) bool { return n.Kind != ops.NextHop })
+// removeNextHops plans to remove the next hops in Options.Remove, as part of a
+// change that also writes doc. It must be called after the databases and domains
+// are planned.
+func (d *draft) removeNextHops(doc api.Document) {
+	removals := slices.DeleteFunc(slices.Clone(d.opts.Remove.Objects), func(n api.ObjectName) bool { return n.Kind != ops.NextHop })
 	if len(removals) == 0 {
 		return
 	}
-	routes := slices.Collect(maps.Values(d.plannedRoutes(doc, gone)))
+	routes := slices.Collect(maps.Values(d.plannedRoutes(doc)))
 	hops := d.plannedHops(doc)
-	if !d.isDeclared { // otherwise a next hop may be kept, and then still needs its fallback
+	if !d.opts.KeepNeededNextHops { // otherwise a next hop may be kept, and then still needs its fallback
 		for _, n := range removals {
 			delete(hops, directory.NextHopKey(n.Name))
 		}
@@ -38,15 +39,15 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 		queued := fsm.NextHopWarnings(d.view.Tables, []string{n.Name})
 		switch {
 		case !ok:
-			d.fail(http.StatusNotFound, n.Kind, n.Name, "next-hop %q not found", n.Name)
-		case d.isDeclared && isUsed && canReset(old) && len(queued) > 0:
+			d.fail(n.Kind, n.Name, api.NotFoundf("next-hop %q not found", n.Name))
+		case d.opts.KeepNeededNextHops && isUsed && canReset(old) && len(queued) > 0:
 			// The settings may be the reason for the queued mail that prevents their removal.
 			d.addNextHops([]api.NextHop{{Address: old.Address}})
 			continue
-		case d.isDeclared && (isUsed && protectsMail(old) || len(queued) > 0):
-			// The file has no way to force a removal. Rejecting it would hold up the
-			// new route, and the members may already have lost the old one's login.
-			d.warnf("the settings of next hop %s are kept because it's still in use or has queued mail; "+
+		case d.opts.KeepNeededNextHops && (isUsed && protectsMail(old) || len(queued) > 0):
+			// Rejecting the change would hold up the new route,
+			// and the members may already have lost the old one's login.
+			d.Warnf("the settings of next hop %s are kept because it's still in use or has queued mail; "+
 				"once nothing uses it and that mail has been rerouted, run: %s",
 				n.Name, phrase.ShellCommand("mailraft directory next-hop remove", n.Name))
 			continue
@@ -56,14 +57,14 @@ func (d *directoryPlan) removeNextHops(doc api.Document, gone surplus) {
 		case len(queued) > 0:
 			d.requireForce(n.Kind, "" /* name */, "%s", queued[0])
 		}
-		d.addItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
+		d.AddItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
 		d.removedHops = append(d.removedHops, n.Name)
 	}
 }
 
 // plannedHops returns the next hops by key, as they'll be once doc is written.
 // It omits those that are already planned to be removed.
-func (d *directoryPlan) plannedHops(doc api.Document) map[string]api.NextHop {
+func (d *draft) plannedHops(doc api.Document) map[string]api.NextHop {
 	hops := indexBy(append(slices.Collect(d.view.NextHops()), doc.NextHops...), api.NextHop.Key)
 	for _, address := range d.removedHops {
 		delete(hops, directory.NextHopKey(address))
@@ -73,10 +74,10 @@ func (d *directoryPlan) plannedHops(doc api.Document) map[string]api.NextHop {
 
 // plannedRoutes returns the addresses that new mail can be routed to after the
 // change, not counting fallbacks. Each key names the setting with that address.
-func (d *directoryPlan) plannedRoutes(doc api.Document, gone surplus) map[string]string {
+func (d *draft) plannedRoutes(doc api.Document) map[string]string {
 	const parameter = "notification-next-hop"
 	routes := map[string]string{parameter: d.view.Params().NotificationNextHop}
-	if hop, isSet := doc.Parameters[parameter]; isSet || slices.Contains(gone.parameters, parameter) {
+	if hop, isSet := doc.Parameters[parameter]; isSet || slices.Contains(d.opts.Remove.parameters, parameter) {
 		routes[parameter] = hop
 	}
 
@@ -95,7 +96,7 @@ func (d *directoryPlan) plannedRoutes(doc api.Document, gone surplus) map[string
 	for x := range d.view.Databases() {
 		databases[strings.ToLower(x.Name)], _, _ = d.verifyCheck.plannedDatabase(x.Name)
 	}
-	for _, x := range gone.databases {
+	for _, x := range d.opts.Remove.databases {
 		delete(databases, strings.ToLower(x.Name))
 	}
 	for _, x := range databases {
@@ -133,4 +134,12 @@ func canReset(h api.NextHop) bool {
 func protectsMail(h api.NextHop) bool {
 	isStricter := h.Policy() > api.NextHop{Address: h.Address}.Policy()
 	return h.Credential != "" || h.CA != "" || h.TLSName != "" || h.TLS >= directory.TLSRequired || isStricter
+}
+
+// addNextHopRemovalStep adds the step for removeNextHops. It must be the plan's
+// last, since a domain, database or parameter may use those next hops until then.
+func (d *draft) addNextHopRemovalStep() {
+	if len(d.removedHops) > 0 {
+		d.AddStep(command.KindNextHop, command.NextHops{Remove: d.removedHops, Force: d.opts.Force})
+	}
 }

@@ -1,4 +1,4 @@
-package admin
+package directory
 
 import (
 	"maps"
@@ -21,11 +21,11 @@ import (
 // guardRoutes requires "force" to point a route or fallback at an address that
 // has no next hop entry, if a similar address has settings that it would lose.
 // It must be called after removeNextHops, with the same document.
-func (d *directoryPlan) guardRoutes(doc api.Document, gone surplus) {
-	stored := &directoryPlan{plan: d.plan, verifyCheck: newVerifyCheck(d.call)}
+func (d *draft) guardRoutes(doc api.Document) {
+	stored := newDraft(Cluster{View: d.view}, Options{})
 	oldHops, hops := stored.plannedHops(api.Document{}), d.plannedHops(doc)
-	oldRoutes := withFallbacks(stored.plannedRoutes(api.Document{}, surplus{}), oldHops)
-	routes := withFallbacks(d.plannedRoutes(doc, gone), hops)
+	oldRoutes := withFallbacks(stored.plannedRoutes(api.Document{}), oldHops)
+	routes := withFallbacks(d.plannedRoutes(doc), hops)
 	inUse := indexBy(slices.Collect(maps.Values(oldRoutes)), directory.NextHopKey)
 
 	for _, name := range slices.Sorted(maps.Keys(routes)) {
@@ -51,8 +51,8 @@ func (d *directoryPlan) guardRoutes(doc api.Document, gone surplus) {
 
 // checkRoutes is guardRoutes for commands without --force. It must precede the
 // plan's other guards.
-func (d *directoryPlan) checkRoutes(doc api.Document) error {
-	d.guardRoutes(doc, surplus{})
+func (d *draft) checkRoutes(doc api.Document) error {
+	d.guardRoutes(doc)
 	if len(d.needsForce) > 0 {
 		return api.Conflictf("%s", d.needsForce[0].Text)
 	}

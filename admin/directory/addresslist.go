@@ -1,4 +1,4 @@
-package admin
+package directory
 
 import (
 	"errors"
@@ -8,12 +8,26 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/view"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
+
+// importList plans to import the addresses in doc, which come from source.
+func (d *draft) importList(doc api.Document, source Source) {
+	d.listedKeys = usedAddresses(doc)
+	for _, address := range source.Skipped {
+		d.listedKeys[directory.AddressKey(address)] = true
+	}
+
+	if source.ListsRecipients {
+		d.enableRecipientLists(doc.Mailboxes)
+	}
+	d.importAddresses(d.dropExternalAddresses(doc, source.SkipForeign), source.Name)
+}
 
 // importAddresses syncs the directory with an address list from another system,
 // such as Postfix. source is the list's name. The request needs "force" to
@@ -24,7 +38,7 @@ import (
 // can remove its own stale entries without touching anyone else's. A manual one
 // has no sources. If an import adds aliases to a manual mailbox, Sources lists
 // that import and an unnamed source that stands for the administrator.
-func (d *directoryPlan) importAddresses(doc api.Document, source string) {
+func (d *draft) importAddresses(doc api.Document, source string) {
 	// docObjects identifies mailboxes only by their main addresses, whereas
 	// docAddresses also includes their aliases.
 	docObjects := objectKeys(doc)
@@ -42,7 +56,7 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	// Drop this source from the mailboxes and groups it no longer lists. Those
 	// that an administrator or another source also added are rewritten, and the
 	// rest are removed.
-	for m := range uniqueMailboxes(d.view) {
+	for m := range view.Mailboxes(d.view) {
 		if docObjects[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
 			continue
 		}
@@ -71,7 +85,7 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 // to keep a copy, if no mailbox is there to receive the mail. importMailbox may
 // have skipped that mailbox because of the group. It doesn't record that, so we
 // name the other lists that have mailboxes in the same domain.
-func (d *directoryPlan) warnAboutEndedForwards() {
+func (d *draft) warnAboutEndedForwards() {
 	after := d.newPlannedDirectory()
 	ended := map[string][]string{} // domain key -> addresses
 	for key, next := range after.groups {
@@ -88,10 +102,10 @@ func (d *directoryPlan) warnAboutEndedForwards() {
 	}
 
 	lists := map[string][]string{} // domain key -> other sources with mailboxes there
-	for m := range uniqueMailboxes(d.view) {
+	for m := range view.Mailboxes(d.view) {
 		domain := directory.DomainKey(m.Address[strings.LastIndexByte(m.Address, '@')+1:])
 		for _, name := range m.SourceNames() {
-			if name != d.source && !slices.Contains(lists[domain], name) {
+			if name != d.opts.Source.Name && !slices.Contains(lists[domain], name) {
 				lists[domain] = append(lists[domain], name)
 			}
 		}
@@ -100,7 +114,7 @@ func (d *directoryPlan) warnAboutEndedForwards() {
 	for _, domain := range slices.Sorted(maps.Keys(ended)) {
 		if len(lists[domain]) > 0 {
 			slices.Sort(ended[domain])
-			d.warnf("there is no mailbox for %s; if a user should receive this mail, import %s again",
+			d.Warnf("there is no mailbox for %s; if a user should receive this mail, import %s again",
 				mail.Truncate(strings.Join(ended[domain], ", "), maxNameListBytes), strings.Join(lists[domain], ", "))
 		}
 	}
@@ -118,12 +132,12 @@ func (d *directoryPlan) warnAboutEndedForwards() {
 // Known limitation: sources are only recorded on the addresses they added. If a
 // source has none, because it only lists manually created addresses or was
 // emptied with "force", its next import looks like the first.
-func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
-	isFirst := d.countImported(d.source) == 0
+func (d *draft) enableRecipientLists(mailboxes []api.DocumentMailbox) {
+	isFirst := CountImported(d.view, d.opts.Source.Name) == 0
 	isLoadedButUnused := func(m api.DocumentMailbox) bool {
-		old, _ := d.existingMailbox(m.Address)
+		old, _ := existingMailbox(d.view, m.Address)
 		domain := d.domainOf(m.Address)
-		return slices.Contains(old.SourceNames(), d.source) && domain.Kind == api.Relay && !domain.ListedOnly
+		return slices.Contains(old.SourceNames(), d.opts.Source.Name) && domain.Kind == api.Relay && !domain.ListedOnly
 	}
 	if !isFirst && !slices.ContainsFunc(mailboxes, isLoadedButUnused) {
 		return
@@ -138,7 +152,7 @@ func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 			if isFirst {
 				d.newlyRestrictedDomains = append(d.newlyRestrictedDomains, domain.Key())
 			}
-			d.warnf("domain %s now has a recipient list; mail for unlisted addresses will no longer be relayed unchecked", domain.Name)
+			d.Warnf("domain %s now has a recipient list; mail for unlisted addresses will no longer be relayed unchecked", domain.Name)
 		}
 	}
 }
@@ -148,13 +162,13 @@ func (d *directoryPlan) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 // domains are either unknown or relayed without a recipient list. Those
 // addresses can still be group members. Each dropped address produces a warning
 // if skip is set. Otherwise it makes the import fail.
-func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.Document {
+func (d *draft) dropExternalAddresses(doc api.Document, skip bool) api.Document {
 	domains := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 	isExternal := func(kind ops.Object, name, address string) bool {
 		err := directory.CheckAddressDomain(domains, address)
 		switch {
 		case err != nil && skip:
-			d.warnf("skipping %s: the directory does not list addresses for its domain", address)
+			d.Warnf("skipping %s: the directory does not list addresses for its domain", address)
 		case err != nil:
 			d.failInvalid(kind, name, err.Error()+"; use --skip-unsupported to skip addresses in external domains")
 		}
@@ -167,7 +181,7 @@ func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.D
 		if !isExternal(ops.Mailbox, m.Address, m.Address) {
 			mailboxes = append(mailboxes, m)
 		} else if len(m.Aliases) > 0 {
-			d.warnf("skipping %s along with mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
+			d.Warnf("skipping %s along with mailbox %s", strings.Join(m.Aliases, ", "), m.Address)
 		}
 	}
 
@@ -176,16 +190,16 @@ func (d *directoryPlan) dropExternalAddresses(doc api.Document, skip bool) api.D
 	return doc
 }
 
-// countImported returns the number of addresses that were added by source. A
+// CountImported returns the number of addresses that were added by source. A
 // manual mailbox's own address doesn't count, even if source also lists it.
-func (c *call) countImported(source string) (n int) {
-	for m := range uniqueMailboxes(c.view) {
+func CountImported(v *tables.View, source string) (n int) {
+	for m := range view.Mailboxes(v) {
 		n += len(m.AliasesFrom(source))
 		if slices.Contains(m.SourceNames(), source) && !m.IsManual() {
 			n++
 		}
 	}
-	for g := range c.view.Groups() {
+	for g := range v.Groups() {
 		if slices.Contains(g.Sources, source) {
 			n++
 		}
@@ -194,8 +208,8 @@ func (c *call) countImported(source string) (n int) {
 }
 
 // importMailbox plans to add or update a mailbox on behalf of source.
-func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAddresses map[string]bool) {
-	old, exists := d.existingMailbox(mailbox.Address)
+func (d *draft) importMailbox(mailbox api.Mailbox, source string, docAddresses map[string]bool) {
+	old, exists := existingMailbox(d.view, mailbox.Address)
 
 	// A nil alias list tells MergeImport to keep the aliases that this source
 	// added earlier. If the document now uses any of them elsewhere, list the
@@ -221,7 +235,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 	}
 
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
-	if changesDatabase && !d.force && hasOtherSource(old.Sources, source) {
+	if changesDatabase && !d.opts.Force && hasOtherSource(old.Sources, source) {
 		var otherImports []string // left empty to name the administrator
 		if !old.IsManual() {
 			otherImports = slices.DeleteFunc(old.SourceNames(), func(name string) bool { return name == source })
@@ -237,12 +251,12 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, docAdd
 // importGroup plans to add or update a group on behalf of source. If an
 // administrator or another source has already defined the group with the same
 // members, they share it. Replacing it with different members requires "force".
-func (d *directoryPlan) importGroup(group api.AddressGroup, source string, docAddresses map[string]bool) {
+func (d *draft) importGroup(group api.AddressGroup, source string, docAddresses map[string]bool) {
 	// Don't let an imported group take over an alias that an administrator
 	// added. For example, the stock /etc/aliases has a postmaster entry, but
 	// that address is usually already a mailbox's alias.
 	if m, ok := d.view.Mailbox(group.Key()); ok && m.HasManualAlias(group.Address) {
-		d.warnf("skipping %s: an administrator made it an alias of %s", group.Address, m.Address)
+		d.Warnf("skipping %s: an administrator made it an alias of %s", group.Address, m.Address)
 		return
 	}
 
@@ -254,7 +268,7 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, docAd
 	old, exists := d.view.Group(group.Key(), directory.CurrentVersion)
 	isOurs := !exists || len(old.Sources) == 1 && old.Sources[0] == source
 	switch isSame := slices.Equal(old.Members, group.Members); {
-	case isOurs || !isSame && d.force:
+	case isOurs || !isSame && d.opts.Force:
 		group.Sources = []string{source}
 	case !isSame:
 		d.requireForceToOverwrite(ops.Group, group.Address, old.Sources, "different members")
@@ -274,8 +288,8 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, docAd
 // import is forced, which removes that mailbox. One user's forwarding must not
 // keep the rest of the list from being imported, so we skip the group instead
 // of failing.
-func (d *directoryPlan) makeRoomForForward(group api.AddressGroup, source string) bool {
-	m, exists := d.existingMailbox(group.Address)
+func (d *draft) makeRoomForForward(group api.AddressGroup, source string) bool {
+	m, exists := existingMailbox(d.view, group.Address)
 	if !exists || group.IncludesSelf() || !hasOtherSource(m.Sources, source) {
 		return true
 	}
@@ -286,15 +300,15 @@ func (d *directoryPlan) makeRoomForForward(group api.AddressGroup, source string
 		advice = "to keep no copy, use the members column of its CSV file, or remove the mailbox and forward each of its aliases too"
 	// If source used to list the mailbox too, importAddresses rewrites it, so
 	// only a later import can remove it.
-	case d.force && !slices.Contains(m.SourceNames(), source):
+	case d.opts.Force && !slices.Contains(m.SourceNames(), source):
 		d.removeObject(ops.Mailbox, m.Address, true /* exists */, formatMailbox(m), m.Keys())
-		d.warnf("mailbox %s is replaced by forwarding, and will receive no more mail", m.Address)
+		d.Warnf("mailbox %s is replaced by forwarding, and will receive no more mail", m.Address)
 		return true
 	}
 
 	text := fmt.Sprintf("skipping the forwarding of %s, which belongs to a mailbox; to keep a copy there, add the address to its own targets; %s",
 		group.Address, advice)
-	d.warn(text)
+	d.Warn(text)
 	d.skippedForwards = append(d.skippedForwards, text)
 	return false
 }
@@ -302,7 +316,7 @@ func (d *directoryPlan) makeRoomForForward(group api.AddressGroup, source string
 // warnAboutMembers warns about group members that are at other providers or
 // don't exist. Mail for a nonexistent member is accepted and then bounces, but
 // it isn't an error because another import may add the member later.
-func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, docAddresses map[string]bool) {
+func (d *draft) warnAboutMembers(x api.AddressGroup, docAddresses map[string]bool) {
 	var outside []string
 	for _, member := range x.Members {
 		a, err := mail.ParseAddress(member)
@@ -317,13 +331,13 @@ func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, docAddresses map[st
 			outside = append(outside, member)
 		case a.Local == directory.Wildcard: // *@DOMAIN means the same user in DOMAIN, so there's no single address to check
 		case errors.As(directory.Verify(d.view, a, true /* mayRelay */), &r) && r.Permanent():
-			d.warnf("group %s: mail for %s will bounce because that member is not in the directory yet (%s)",
+			d.Warnf("group %s: mail for %s will bounce because that member is not in the directory yet (%s)",
 				x.Address, member, r)
 		}
 	}
 
 	if len(outside) > 0 {
-		d.warnf("%s forwards to %s; providers that check SPF may reject this mail unless your relay rewrites senders (SRS)",
+		d.Warnf("%s forwards to %s; providers that check SPF may reject this mail unless your relay rewrites senders (SRS)",
 			x.Address, mail.Truncate(strings.Join(outside, ", "), maxNameListBytes))
 	}
 }
@@ -332,7 +346,7 @@ func (d *directoryPlan) warnAboutMembers(x api.AddressGroup, docAddresses map[st
 // made by sources, or by an administrator if sources is empty. Planning
 // continues, and the finished plan is rejected unless it's forced. setting
 // describes the existing value.
-func (d *directoryPlan) requireForceToOverwrite(kind ops.Object, name string, sources []string, setting string) {
+func (d *draft) requireForceToOverwrite(kind ops.Object, name string, sources []string, setting string) {
 	who := "an administrator"
 	if len(sources) > 0 {
 		who = "the import from " + strings.Join(sources, ", ")
@@ -350,7 +364,7 @@ func hasOtherSource(sources []directory.Source, source string) bool {
 // at least in part, to someone other than source. It ignores groups that include
 // themselves. key must not be a mailbox's main address, because view.Mailbox
 // matches those as well as aliases.
-func (d *directoryPlan) isOthersAliasOrGroup(key, source string) bool {
+func (d *draft) isOthersAliasOrGroup(key, source string) bool {
 	if g, ok := d.view.Group(key, directory.CurrentVersion); ok {
 		return !g.IncludesSelf() && !slices.Equal(g.Sources, []string{source})
 	}
