@@ -174,6 +174,9 @@ func TestHelpdeskResubmitAllowsOnlyListedFields(t *testing.T) {
 			want = http.StatusOK
 		}
 		body := fmt.Sprintf(`{"recipients":["bob@example.test"],%q:%s}`, name, fields[name].value)
+		if name == "recipients" { // a name can't be repeated
+			body = fmt.Sprintf(`{%q:%s}`, name, fields[name].value)
+		}
 		if w := sendAsHelpdesk(b, "POST /v1/requests", body); w.Code != want {
 			t.Errorf("%s: HTTP status %d, want %d: %s", body, w.Code, want, w.Body)
 		}

@@ -1,8 +1,8 @@
 package admin
 
 import (
+	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -163,13 +163,13 @@ func userSuffix(r *http.Request) string {
 // the largest.
 const maxBody = 64 << 20
 
-// decodeBody decodes the JSON request body, which may be empty. Unknown fields
-// are rejected because they're probably typos, and ignoring one could result in
-// a change that the client didn't intend.
+// decodeBody decodes the JSON request body, which may be empty.
 func (c *call) decodeBody(into any) error {
-	d := json.NewDecoder(http.MaxBytesReader(c.w, c.r.Body, maxBody))
-	d.DisallowUnknownFields()
-	if err := d.Decode(into); err != nil && !errors.Is(err, io.EOF) {
+	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, maxBody))
+	if err == nil && len(bytes.TrimSpace(body)) > 0 {
+		err = api.Decode(body, into)
+	}
+	if err != nil {
 		return api.BadRequestf("body: %v", err)
 	}
 	return nil

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 
@@ -27,8 +26,7 @@ func (s *Server) ApplySettingsFile(ctx context.Context, previous tables.Settings
 	}
 	var old api.Document
 	if previous.Revision > 0 {
-		// Unlike ParseDocument, this accepts a file that a newer release applied.
-		if err := json.Unmarshal(previous.Content, &old); err != nil {
+		if old, err = api.ParseAppliedDocument(previous.Content); err != nil {
 			return fmt.Errorf("read the previous settings file: %w", err)
 		}
 	}

@@ -375,3 +375,30 @@ func TestSettingsFileFromFormerLeaderIsOutdated(t *testing.T) {
 		t.Errorf("got error %v", err)
 	}
 }
+
+// Release 0.9.0 applied files with repeated names and entries, and ignored case.
+func TestAmbiguousAppliedFileCanBeReplaced(t *testing.T) {
+	b := admintest.New(t)
+	s := declaredSite{Boundary: b, t: t, client: newClient(t, b)}
+	b.Must(command.KindNextHop, command.NextHops{Put: []api.NextHop{
+		{Address: "smtp://manual:25"}, {Address: "smtp://dropped:25"}, {Address: "smtp://twice:25", TLS: directory.TLSOff},
+	}})
+	b.Must(command.KindSettingsFile, command.SettingsFile{Content: []byte(`{
+		"next_hops": [{"address": "smtp://manual:25"}],
+		"Next_Hops": [
+			{"ADDRESS": "smtp://dropped:25"},
+			{"address": "smtp://twice:25", "tls": "verified", "TLS": "off"},
+			{"address": "smtp://twice:25", "tls": "verified"}
+		]}`)})
+
+	next := []byte("\ufeff" + `{"next_hops": [{"address": "smtp://twice:25", "tls": "verified"}]}`)
+	for range 2 { // the second time, the stored file has a byte order mark
+		if err := newServer(b).ApplySettingsFile(t.Context(), s.applied(), next, "test"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hops := s.export().NextHops
+	if len(hops) != 2 || hops[0].Address != "smtp://manual:25" || hops[1].TLS != directory.TLSVerified {
+		t.Errorf("got next hops %+v", hops)
+	}
+}

@@ -2,26 +2,90 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
-	"io"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"mailraft/internal/directory"
 )
 
-// ParseDocument parses the output of "directory export". It rejects unknown
-// fields and trailing text, to catch typos.
-func ParseDocument(content []byte) (Document, error) {
-	var doc Document
-	j := json.NewDecoder(bytes.NewReader(content))
-	j.DisallowUnknownFields()
-	switch err := j.Decode(&doc); {
-	case errors.Is(err, io.EOF):
+// ParseDocument parses a file in the format of "directory export". Besides the
+// mistakes that [Decode] catches, it rejects two entries for the same object.
+func ParseDocument(content []byte) (doc Document, err error) {
+	if len(bytes.TrimSpace(toUTF8(content))) == 0 {
 		return doc, errors.New("the file is empty")
-	case err != nil:
-		return doc, err
 	}
-
-	if _, err := j.Token(); !errors.Is(err, io.EOF) {
-		return doc, errors.New("unexpected text after the closing brace")
-	}
-	return doc, nil
+	err = Decode(content, &doc)
+	return doc, err
 }
+
+// ParseAppliedDocument parses a settings file that the cluster has already
+// applied. Another release may have accepted it, so this allows unknown and
+// repeated names, names in any case, and repeated entries.
+func ParseAppliedDocument(content []byte) (doc Document, err error) {
+	err = json.Unmarshal(toUTF8(content), &doc)
+	return doc, err
+}
+
+func (d *Document) check(data []byte) error { return checkEntries(data, "", *d) }
+
+func (r *ImportRequest) check(data []byte) error {
+	doc := r.Document
+	if r.Source != "" {
+		// The planner reports an address list's duplicates by address, which lets
+		// the client find their lines in the original file.
+		doc.Mailboxes, doc.Groups = nil, nil
+	}
+	return checkEntries(data, "/document", doc)
+}
+
+// checkEntries returns an error if doc, which was decoded from root in data, has
+// two entries for the same object.
+func checkEntries(data []byte, root jsontext.Pointer, doc Document) error {
+	err := cmp.Or(
+		checkUnique(data, root+"/databases", doc.Databases, DocumentDatabase.Key),
+		checkUnique(data, root+"/domains", doc.Domains, Domain.Key),
+		checkUnique(data, root+"/mailboxes", doc.Mailboxes, DocumentMailbox.Key),
+		checkUnique(data, root+"/groups", doc.Groups, DocumentGroup.Key),
+		checkUnique(data, root+"/next_hops", doc.NextHops, NextHop.Key),
+	)
+	for i, x := range doc.Databases {
+		copies := entryOf(root+"/databases", i) + "/copies"
+		err = cmp.Or(err, checkUnique(data, copies, x.Copies, func(c Copy) string { return c.Name }))
+	}
+	return err
+}
+
+// checkUnique returns an error if two entries have the same key. They were
+// decoded from list in data.
+func checkUnique[T any](data []byte, list jsontext.Pointer, entries []T, key func(T) string) error {
+	seen := map[string]int{} // key -> index
+	for i, x := range entries {
+		k := key(x)
+		if j, isRepeated := seen[k]; isRepeated && k != "" { // validation reports a missing name
+			first, second := entryOf(list, j), entryOf(list, i)
+			text := fmt.Sprintf("describes the same object as %s on line %d; keep only one",
+				formatSetting(first), lineAt(data, offsetOf(data, first)))
+			return errorAt(data, offsetOf(data, second), second, text)
+		}
+		seen[k] = i
+	}
+	return nil
+}
+
+func entryOf(list jsontext.Pointer, index int) jsontext.Pointer {
+	return list.AppendToken(strconv.Itoa(index))
+}
+
+// Key returns the normalized form of d's name.
+func (d DocumentDatabase) Key() string { return strings.ToLower(d.Name) }
+
+// Key returns the normalized form of m's main address.
+func (m DocumentMailbox) Key() string { return directory.AddressKey(m.Address) }
+
+// Key returns the normalized form of g's address.
+func (g DocumentGroup) Key() string { return directory.AddressKey(g.Address) }

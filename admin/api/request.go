@@ -1,10 +1,9 @@
 package api
 
 import (
-	"bytes"
-	"encoding/json"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"fmt"
-	"strings"
 	"time"
 
 	"mailraft/fsm/tables"
@@ -262,30 +261,25 @@ type CreateResubmitRequest struct {
 	Unrestored string `json:"unrestored,omitempty"`
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It rejects unknown fields, and
-// selectors such as "recipients" that are present but empty or null. Such a
-// selector probably comes from an unset variable in a script. Ignoring it could
-// resubmit a whole database's mail, bringing back messages that users have
-// deleted.
-func (r *CreateResubmitRequest) UnmarshalJSON(data []byte) error {
+// check rejects selectors such as "recipients" that are present but empty or
+// null. Such a selector probably comes from an unset variable in a script.
+// Ignoring it could resubmit a whole database's mail, bringing back messages
+// that users have deleted.
+func (*CreateResubmitRequest) check(data []byte) error {
 	var fields map[string]any
 	if err := json.Unmarshal(data, &fields); err != nil {
 		return err
 	}
 	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to", "unrestored"} {
-		for key, value := range fields {
-			list, isList := value.([]any)
-			isEmpty := value == nil || value == "" || isList && len(list) == 0
-			if isEmpty && strings.EqualFold(key, name) { // the decoder below ignores case too
-				return fmt.Errorf("%s is empty; specify a value or omit it", name)
-			}
+		value, isPresent := fields[name]
+		list, isList := value.([]any)
+		isEmpty := value == nil || value == "" || isList && len(list) == 0
+		if isPresent && isEmpty {
+			line := lineAt(data, offsetOf(data, jsontext.Pointer("/"+name)))
+			return fmt.Errorf("line %d: %s is empty; specify a value or omit it", line, name)
 		}
 	}
-
-	type plainRequest CreateResubmitRequest // drops this method to avoid infinite recursion
-	d := json.NewDecoder(bytes.NewReader(data))
-	d.DisallowUnknownFields()
-	return d.Decode((*plainRequest)(r))
+	return nil
 }
 
 // AddedRequest is the response to POST /v1/requests.

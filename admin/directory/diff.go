@@ -21,14 +21,12 @@ import (
 // declares differently. An import leaves some omitted fields unchanged, so
 // those that next no longer declares are reset explicitly.
 func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
-	mailboxKey := func(m api.DocumentMailbox) string { return directory.AddressKey(m.Address) }
-	groupKey := func(g api.DocumentGroup) string { return directory.AddressKey(g.Address) }
 	changes := api.Document{
 		Parameters: map[string]string{},
 		NextHops:   changedObjects(old.NextHops, next.NextHops, api.NextHop.Key),
 		Domains:    changedObjects(old.Domains, next.Domains, api.Domain.Key),
-		Mailboxes:  changedObjects(old.Mailboxes, next.Mailboxes, mailboxKey),
-		Groups:     changedObjects(old.Groups, next.Groups, groupKey),
+		Mailboxes:  changedObjects(old.Mailboxes, next.Mailboxes, api.DocumentMailbox.Key),
+		Groups:     changedObjects(old.Groups, next.Groups, api.DocumentGroup.Key),
 	}
 
 	// Restore next hops that were removed by command. Otherwise a route that the
@@ -47,10 +45,10 @@ func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
 		}
 	}
 
-	oldMailboxes := indexBy(old.Mailboxes, mailboxKey)
+	oldMailboxes := indexBy(old.Mailboxes, api.DocumentMailbox.Key)
 	domains := indexBy(next.Domains, api.Domain.Key)
 	for i, m := range changes.Mailboxes {
-		was := oldMailboxes[mailboxKey(m)]
+		was := oldMailboxes[m.Key()]
 		if m.Aliases == nil && was.Aliases != nil {
 			changes.Mailboxes[i].Aliases = []string{}
 		}
@@ -61,10 +59,10 @@ func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
 		}
 	}
 
-	oldDatabases := indexBy(old.Databases, databaseKey)
-	for _, x := range changedObjects(old.Databases, next.Databases, databaseKey) {
+	oldDatabases := indexBy(old.Databases, api.DocumentDatabase.Key)
+	for _, x := range changedObjects(old.Databases, next.Databases, api.DocumentDatabase.Key) {
 		if _, exists := v.Database(x.Name); exists {
-			was := oldDatabases[databaseKey(x)]
+			was := oldDatabases[x.Key()]
 			x.Copies = changedObjects(was.Copies, x.Copies, copyKey)
 			x.Verify = changedField(was.Verify, x.Verify)
 			x.TestMailbox = changedField(was.TestMailbox, x.TestMailbox)
@@ -73,8 +71,6 @@ func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
 	}
 	return changes
 }
-
-func databaseKey(x api.DocumentDatabase) string { return strings.ToLower(x.Name) }
 
 func copyKey(c api.Copy) string { return c.Name }
 
@@ -86,9 +82,17 @@ func indexBy[T any](objects []T, key func(T) string) map[string]T {
 	return index
 }
 
-// changedObjects returns the objects in next that aren't identical in old.
+// changedObjects returns the objects in next that aren't identical in old. If
+// old has conflicting entries for an object, either may be in force, so the
+// object counts as changed.
 func changedObjects[T any](old, next []T, key func(T) string) []T {
 	index := indexBy(old, key)
+	for _, x := range old {
+		if !reflect.DeepEqual(index[key(x)], x) {
+			delete(index, key(x))
+		}
+	}
+
 	return slices.DeleteFunc(slices.Clone(next), func(x T) bool {
 		was, ok := index[key(x)]
 		return ok && reflect.DeepEqual(was, x)
@@ -114,12 +118,14 @@ func FindUndeclared(v *tables.View, old, next api.Document) Removals {
 		}
 	}
 
-	databases := indexBy(next.Databases, databaseKey)
+	databases := indexBy(next.Databases, api.DocumentDatabase.Key)
 	for _, was := range old.Databases {
 		current, exists := v.Database(was.Name)
-		x, isDeclared := databases[databaseKey(was)]
+		x, isDeclared := databases[was.Key()]
 		if exists && !isDeclared {
-			s.databases = append(s.databases, current)
+			if !slices.ContainsFunc(s.databases, func(d tables.Database) bool { return d.Name == current.Name }) { // old may list it twice
+				s.databases = append(s.databases, current)
+			}
 			continue
 		}
 		copies := indexBy(x.Copies, copyKey)

@@ -11,7 +11,6 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 )
 
@@ -97,10 +96,10 @@ func objectKeys(doc api.Document) map[api.ObjectName]bool {
 		listed[api.ObjectName{Kind: ops.Domain, Name: x.Key()}] = true
 	}
 	for _, x := range doc.Mailboxes {
-		listed[api.ObjectName{Kind: ops.Mailbox, Name: directory.AddressKey(x.Address)}] = true
+		listed[api.ObjectName{Kind: ops.Mailbox, Name: x.Key()}] = true
 	}
 	for _, x := range doc.Groups {
-		listed[api.ObjectName{Kind: ops.Group, Name: directory.AddressKey(x.Address)}] = true
+		listed[api.ObjectName{Kind: ops.Group, Name: x.Key()}] = true
 	}
 	return listed
 }

@@ -8,6 +8,7 @@
 package settingsfile
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -16,6 +17,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/params"
+	"mailraft/fsm/tables"
 )
 
 // maxSize is the size limit in bytes. The file and the commands that apply it
@@ -25,13 +27,20 @@ const maxSize = 256 << 10
 // Check returns an error if the settings file at path is unreadable or
 // malformed. It returns nil if path is empty. A file that passes can still be
 // rejected because of the cluster's state.
-func Check(path string) error {
+func Check(path string) error { return CheckUnlessApplied(path, tables.SettingsFile{}) }
+
+// CheckUnlessApplied is like [Check], but always accepts the file that's in
+// force. Another release may have applied it under less strict rules.
+func CheckUnlessApplied(path string, applied tables.SettingsFile) error {
 	if path == "" {
 		return nil
 	}
 	content, err := read(path)
 	if err != nil {
 		return fmt.Errorf("settings-file: %w", err)
+	}
+	if applied.Revision > 0 && bytes.Equal(content, applied.Content) {
+		return nil
 	}
 	if err := validate(content); err != nil {
 		return fmt.Errorf("settings-file: %s: %w", path, err)

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"mailraft/fsm/tables"
 )
 
 func TestCheck(t *testing.T) {
@@ -16,9 +18,9 @@ func TestCheck(t *testing.T) {
 	for _, c := range []struct{ content, want string }{
 		{`{"parameters": {"min-voters": "3"}}` + "\n", ""},
 		{``, "empty"},
-		{`{"domains": [`, "unexpected EOF"},
+		{`{"domains": [`, "line 1: domains: the JSON is incomplete"},
 		{`{} {}`, "after the closing brace"},
-		{`{"domain": []}`, "unknown field"},
+		{`{"domain": []}`, "line 1: domain: unknown setting"},
 		{`{"parameters": {"min-voter": "3"}}`, "unknown parameter"},
 		{`{"parameters": {"min-voters": "many"}}`, "min-voters"},
 		{`{"domains": [{"name": "*", "kind": "relay"}]}`, "domain *"},
@@ -31,6 +33,20 @@ func TestCheck(t *testing.T) {
 		err := Check(path)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%.50s: got %v, want %q", c.content, err, c.want)
+		}
+	}
+}
+
+func TestAmbiguousFileIsOnlyAcceptedWhileInForce(t *testing.T) {
+	applied := tables.SettingsFile{Revision: 1, Content: []byte(`{"domains": [], "Domains": []}`)}
+	s := Syncer{Path: filepath.Join(t.TempDir(), "settings.json")}
+	for content, isInForce := range map[string]bool{string(applied.Content): true, string(applied.Content) + "\n": false} {
+		if err := os.WriteFile(s.Path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		err, digest := CheckUnlessApplied(s.Path, applied), s.ownVote(applied.Digest()).Digest
+		if (err == nil) != isInForce || (digest != "") != isInForce {
+			t.Errorf("%q: got error %v and a vote for %q", content, err, digest)
 		}
 	}
 }

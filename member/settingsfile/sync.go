@@ -71,7 +71,7 @@ func (s *Syncer) HandleRequests(mux link.Mux) {
 
 // Problems explains why the voters' files aren't in force. It's empty unless
 // this member is the leader. Each member reports its own unreadable or
-// malformed file; see [Check].
+// malformed file; see [CheckUnlessApplied].
 func (s *Syncer) Problems() []mail.MemberProblem {
 	if list := s.problems.Load(); list != nil {
 		return *list
