@@ -50,7 +50,7 @@ func (m *Member) checkFaults() []mail.MemberProblem {
 	add("unusable-setting", setting, settingErr)
 	add("source-address", "", m.checkSources())
 	add("signing-key", "", keyErr)
-	add("settings-file", m.cfg.SettingsFile, settingsfile.Check(m.cfg.SettingsFile))
+	add("settings-file", m.cfg.SettingsFile, m.checkSettingsFile())
 	add("password-checks", "", m.smtp.CheckLogins())
 	add("unsent-alerts", "", m.alerter.Check(),
 		mail.Fix{Label: "Fix the alert settings, then test them", Task: mail.TaskRun, Command: "mailraft config test-alert"})
@@ -65,6 +65,13 @@ func (m *Member) checkFaults() []mail.MemberProblem {
 		faults = append(faults, mail.MemberProblem{Kind: "dropped-log-lines", Text: text})
 	}
 	return append(faults, m.mailboxInventories.IMAPFaults()...)
+}
+
+func (m *Member) checkSettingsFile() error {
+	v := m.fsm.View()
+	applied := v.SettingsFile()
+	v.Close()
+	return settingsfile.CheckUnlessApplied(m.cfg.SettingsFile, applied)
 }
 
 // checkSources returns an error if deliveries are failing and a source address
