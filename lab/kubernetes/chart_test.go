@@ -103,6 +103,9 @@ func testRefusals(t *testing.T) {
 		"smarthost: {address: 'smtp://a:25', settings: {retry_rejected: 'true'}}":     "retry_rejected",
 		"smarthost: {address: 'smtp://a:25', settings: {fallback: 'smtp://a:25'}}":    "must differ",
 
+		"settings: {domains: [{name: '*', kind: relay, next_hop: 'smtp://a:25'}]}": "settings.domains repeats *",
+		"settings: {next_hops: [{address: 'smtp://smtp.example.net:587'}]}":        "settings.next_hops repeats",
+
 		"maintenance: true\nsmarthost: {address: 'smtp://a:25', settings: {connections_max: 2}}": accepted,
 
 		"service: {type: LoadBalancer}":         accepted,

@@ -126,6 +126,18 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
 {{- if not (include "mailraft.settings" . | fromJson).domains }}
   {{- fail "there is nowhere to deliver mail: set smarthost.address, or lmtp.address and lmtp.domains" }}
 {{- end }}
+{{- /* The members would reject the file, but only after the pods had restarted. */}}
+{{- $settings := include "mailraft.settings" . | fromJson }}
+{{- range $list, $key := dict "databases" "name" "domains" "name" "next_hops" "address" }}
+  {{- $seen := dict }}
+  {{- range get $settings $list }}
+    {{- $name := get . $key | lower }}
+    {{- if hasKey $seen $name }}
+      {{- fail (print "settings." $list " repeats " $name ", which is already in that list, or comes from smarthost or lmtp") }}
+    {{- end }}
+    {{- $_ := set $seen $name true }}
+  {{- end }}
+{{- end }}
 {{- if ne (empty .Values.lmtp.address) (empty .Values.lmtp.domains) }}
   {{- fail "lmtp.address and lmtp.domains must be set together" }}
 {{- end }}
