@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -195,7 +194,7 @@ const duplicatesWarning = "mail that is already in a mailbox will appear twice u
 // to that.
 func skipsDuplicates(d tables.Database, c api.Copy) bool {
 	isPaired := slices.ContainsFunc(d.Copies, func(other api.Copy) bool { return d.ArePartners(c.Name, other.Name) })
-	return isPaired || c.IMAP != "" || strings.HasPrefix(c.Addr, "maildir:")
+	return isPaired || c.IMAP != "" || c.Addr.IsMaildir()
 }
 
 // isKnownHealthy reports whether the named copy has been checked by the members
@@ -295,7 +294,7 @@ func (c *call) readActiveCopy() (a api.ActiveCopy, err error) {
 	}
 	a = api.ActiveCopy{AsOf: c.asOf, Database: d.Name, Activation: d.Activation, Copy: d.Active, Since: d.ActivatedAt}
 	if active := d.ActiveCopy(); active != nil {
-		a.Address, a.Site = active.Addr, active.Site
+		a.Address, a.Site = string(active.Addr), active.Site
 	}
 	return a, nil
 }

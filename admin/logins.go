@@ -1,11 +1,8 @@
 package admin
 
 import (
-	"strings"
-
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 )
 
@@ -20,7 +17,7 @@ func testNextHop(c *call, req api.ChangeRequest) (api.LoginTest, error) {
 	c.closeView()
 
 	test := api.LoginTest{NextHop: hop.Item.Address, Results: []api.LoginResult{}}
-	if strings.HasPrefix(test.NextHop, directory.MX+":") {
+	if test.NextHop.IsMX() {
 		return test, api.Conflictf("cannot test %s: it is not a specific server", test.NextHop)
 	}
 	if !req.DryRun {

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"fmt"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -60,8 +59,8 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	for d := range p.view.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
-				if u, err := url.Parse(c.Addr); err == nil && u.Host != "" { // Maildir addresses have no host
-					others = append(others, u.Host)
+				if !c.Addr.IsMaildir() {
+					others = append(others, c.Addr.HostPort())
 				}
 				continue
 			}
@@ -101,11 +100,7 @@ func (p *hostPlan) planCopy(d tables.Database, c api.Copy) {
 
 // isOnHost reports whether c is on host, which may include a port.
 func isOnHost(c api.Copy, host string) bool {
-	u, err := url.Parse(c.Addr)
-	if err != nil || u.Host == "" {
-		return false
-	}
-	return strings.EqualFold(u.Hostname(), host) || strings.EqualFold(u.Host, host)
+	return !c.Addr.IsMaildir() && (strings.EqualFold(c.Addr.Hostname(), host) || strings.EqualFold(c.Addr.HostPort(), host))
 }
 
 // vacate suspends automatic activation of c, unless it's already suspended. If

@@ -95,7 +95,7 @@ func TestExistingRouteWithoutAnEntryBlocksNothing(t *testing.T) {
 func TestRouteKeepsImplicitTLSWithoutAnEntry(t *testing.T) {
 	c := newClient(t, admintest.New(t))
 	route := func(address string) error {
-		req := api.DirectoryRequest{Domains: []api.Domain{{Name: "*", Kind: directory.Relay, NextHop: address}}}
+		req := api.DirectoryRequest{Domains: []api.Domain{{Name: "*", Kind: directory.Relay, NextHop: directory.Addr(address)}}}
 		return c.Post(t.Context(), "/v1/directory", nil, req, new(api.Change))
 	}
 

@@ -263,12 +263,13 @@ func isRelayInUse(v *tables.View, queue mail.QueueKey) bool {
 	}
 	// The route "mx:" has a queue for each domain, but none of its own.
 	route, _ := view.FlowQueue(queue)
+	hop := directory.HopOf(queue)
 	for d := range v.Domains() {
-		if hops := d.NextHops(); slices.Contains(hops, queue.NextHop()) || slices.Contains(hops, route.NextHop()) {
-			return queue.NextHop() != directory.MX+":"
+		if hops := d.NextHops(); slices.Contains(hops, hop) || slices.Contains(hops, directory.HopOf(route)) {
+			return hop != directory.AnyMX
 		}
 	}
-	return v.HasParked(queue) || queue.NextHop() == v.Params().NotificationNextHop
+	return v.HasParked(queue) || hop == v.Params().NotificationNextHop
 }
 
 // planQueueRetry plans an immediate retry of the deferred messages in the

@@ -22,7 +22,7 @@ type verifier struct {
 }
 
 // Check connects to addr from this member, so it fails on a witness.
-func (v verifier) Check(addr string, d api.Domain) *api.Problem {
+func (v verifier) Check(addr directory.Addr, d api.Domain) *api.Problem {
 	if err := v.server.rejectOnWitness("does not connect to mailbox servers"); err != nil {
 		return problemFromError(err)
 	}
@@ -32,7 +32,7 @@ func (v verifier) Check(addr string, d api.Domain) *api.Problem {
 	return nil
 }
 
-func (v verifier) IsUnknown(addr, recipient string) bool {
+func (v verifier) IsUnknown(addr directory.Addr, recipient string) bool {
 	return v.server.Recipients.IsUnknown(v.ctx, addr, recipient)
 }
 

@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -16,11 +17,11 @@ import (
 // mailboxServer is a fake server that knows only the listed addresses.
 type mailboxServer []string
 
-func (mailboxServer) Check(context.Context, string, string) error { return nil }
+func (mailboxServer) Check(context.Context, directory.Addr, string) error { return nil }
 
 func (mailboxServer) LastReply(mail.Address) (string, mail.Time) { return "", 0 }
 
-func (m mailboxServer) IsUnknown(_ context.Context, _, address string) bool {
+func (m mailboxServer) IsUnknown(_ context.Context, _ directory.Addr, address string) bool {
 	return !slices.Contains(m, address)
 }
 

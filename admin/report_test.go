@@ -13,13 +13,14 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/failover"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
 const reportPath = "/v1/databases/DB1/report"
 
 func addCopy(b *admintest.Boundary, c tables.Copy) {
-	c.Addr = "lmtp://" + c.Name + ".example.test:24"
+	c.Addr = directory.Addr("lmtp://" + c.Name + ".example.test:24")
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{c}})
 }
 

@@ -120,14 +120,14 @@ func listObjects[T any](list func(*tables.View) iter.Seq[T]) responseFunc[iter.S
 
 // showObject adapts a lookup function for use with showRoute. The object's name
 // comes from {name} in the path.
-func showObject[T any](kind ops.Object, lookup func(v *tables.View, name string) (T, bool)) responseFunc[api.One[T]] {
+func showObject[T any, N ~string](kind ops.Object, lookup func(v *tables.View, name N) (T, bool)) responseFunc[api.One[T]] {
 	return func(c *call) (one api.One[T], err error) {
-		name := c.r.PathValue("name")
+		name := N(c.r.PathValue("name"))
 		item, exists := lookup(c.view, name)
 		if !exists {
 			return one, api.NotFoundf("%s %q not found", kind, name)
 		}
-		return api.One[T]{AsOf: c.asOf, Item: item, Version: formatVersion(c.view.VersionOf(kind, name))}, nil
+		return api.One[T]{AsOf: c.asOf, Item: item, Version: formatVersion(c.view.VersionOf(kind, string(name)))}, nil
 	}
 }
 

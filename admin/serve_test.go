@@ -13,6 +13,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -42,9 +43,9 @@ func newServer(b *admintest.Boundary) *Server {
 // been queried about a recipient.
 type passingServers struct{}
 
-func (passingServers) Check(context.Context, string, string) error    { return nil }
-func (passingServers) IsUnknown(context.Context, string, string) bool { return false }
-func (passingServers) LastReply(mail.Address) (string, mail.Time)     { return "", 0 }
+func (passingServers) Check(context.Context, directory.Addr, string) error    { return nil }
+func (passingServers) IsUnknown(context.Context, directory.Addr, string) bool { return false }
+func (passingServers) LastReply(mail.Address) (string, mail.Time)             { return "", 0 }
 
 func newClient(t *testing.T, b *admintest.Boundary) *api.Client {
 	t.Helper()

@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/status"
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 
 	"github.com/hashicorp/go-hclog"
@@ -43,7 +44,7 @@ type Config struct {
 	// returns the alert's text.
 	TestAlert func(ctx context.Context, dryRun bool) (api.AlertTest, error)
 	// TestLogins has every member log in to the next hop at addr.
-	TestLogins func(ctx context.Context, addr string) []api.LoginResult
+	TestLogins func(ctx context.Context, addr directory.Addr) []api.LoginResult
 	// Tracking searches all members' records of what happened to each message.
 	Tracking func(ctx context.Context, q api.Filter) (api.Tracked, error)
 	// HasUnreportedRevert and SMTPOutage are passed to [status.Reporter].
@@ -60,10 +61,10 @@ type Config struct {
 // Recipients queries mailbox servers about recipients that aren't in the directory.
 type Recipients interface {
 	// Check returns an error if server can't be used to verify recipients in domain.
-	Check(ctx context.Context, server, domain string) error
+	Check(ctx context.Context, server directory.Addr, domain string) error
 	// IsUnknown reports whether server says that address doesn't exist. It
 	// returns false if there is no clear reply.
-	IsUnknown(ctx context.Context, server, address string) bool
+	IsUnknown(ctx context.Context, server directory.Addr, address string) bool
 	// LastReply returns the most recent reply that this member received about a
 	// recipient, and when it arrived. The time is zero if there is none.
 	LastReply(mail.Address) (text string, at mail.Time)

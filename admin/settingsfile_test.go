@@ -76,7 +76,7 @@ func (s declaredSite) newPlan() *plan {
 func (s declaredSite) nextHop(address string) api.NextHop {
 	v := s.View()
 	defer v.Close()
-	hop, _ := v.NextHop(address)
+	hop, _ := v.NextHop(directory.Addr(address))
 	return hop
 }
 
@@ -223,7 +223,7 @@ func TestSettingsFileKeepsSettingsThatQueuedMailNeeds(t *testing.T) {
 		s.queueOutgoingMail()
 
 		s.mustApply(declare())
-		if got := s.nextHop(hop.Address); got != hop {
+		if got := s.nextHop(string(hop.Address)); got != hop {
 			t.Errorf("%s was changed to %s", hop.Settings(), got.Settings())
 		}
 	}
@@ -263,7 +263,7 @@ func TestSettingsFileReplacesFallbackWithQueuedMail(t *testing.T) {
 	s := newDeclaredSite(t)
 	withFallback := func(address string) func(*api.Document) {
 		return func(d *api.Document) {
-			d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: address}, {Address: address, Credential: "other"}}
+			d.NextHops = []api.NextHop{{Address: "smtp://out:25", Fallback: directory.Addr(address)}, {Address: directory.Addr(address), Credential: "other"}}
 		}
 	}
 	s.mustApply(withFallback("smtp://spare:25"))
@@ -321,7 +321,7 @@ func TestSettingsFileKeepsTheLoginOfAUsedNextHop(t *testing.T) {
 			declare := func(policy directory.TLSPolicy) func(*api.Document) {
 				return func(d *api.Document) {
 					tt.use(d)
-					d.NextHops = append(d.NextHops, api.NextHop{Address: tt.address, TLS: policy})
+					d.NextHops = append(d.NextHops, api.NextHop{Address: directory.Addr(tt.address), TLS: policy})
 				}
 			}
 
@@ -356,14 +356,14 @@ func TestSettingsFileRestoresARemovedNextHop(t *testing.T) {
 	s := newDeclaredSite(t)
 	spare := api.NextHop{Address: "smtp://spare:25", Credential: "spare"}
 	s.mustApply(func(d *api.Document) { d.NextHops = append(d.NextHops, spare) })
-	remove := []api.ObjectName{{Kind: ops.NextHop, Name: spare.Address}}
+	remove := []api.ObjectName{{Kind: ops.NextHop, Name: string(spare.Address)}}
 	post[api.Change](t, s.client, "/v1/directory", nil, api.DirectoryRequest{Remove: remove})
 
 	s.mustApply(func(d *api.Document) {
 		d.NextHops = append(d.NextHops, spare)
 		d.Domains[3].NextHop = spare.Address
 	})
-	if s.nextHop(spare.Address).Credential != spare.Credential {
+	if s.nextHop(string(spare.Address)).Credential != spare.Credential {
 		t.Error("the new route lacks its declared login")
 	}
 }

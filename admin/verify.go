@@ -6,7 +6,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
@@ -88,7 +87,7 @@ func planVerification(c *call) (job verification, err error) {
 		return job, noSuchCopy(d, name)
 	}
 	// A Maildir is read directly from disk. Any other copy is read over IMAP.
-	if found.IMAP == "" && !strings.HasPrefix(found.Addr, "maildir:") {
+	if found.IMAP == "" && !found.Addr.IsMaildir() {
 		return job, api.Conflictf("cannot query copy %s of %s without an IMAP address; set one with: %s",
 			name, d.Name, phrase.ShellCommand("mailraft database copy set", d.Name, name, "--imap", "ADDRESS"))
 	}

@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 )
 
@@ -36,7 +37,7 @@ func newOvertakenClient(t *testing.T, b *admintest.Boundary, other func()) *api.
 func TestOutdatedChangesAreRejected(t *testing.T) {
 	for path, set := range map[string]func(value, version string) (string, any){
 		"/v1/domains/x.test": func(value, version string) (string, any) {
-			x := api.Domain{Name: "x.test", Kind: api.Relay, NextHop: "smtp://" + value + ".test:25"}
+			x := api.Domain{Name: "x.test", Kind: api.Relay, NextHop: directory.Addr("smtp://" + value + ".test:25")}
 			return "/v1/directory", api.DirectoryRequest{Domains: []api.Domain{x}, IfVersion: version}
 		},
 		"/v1/mailboxes/ann@example.test": func(value, version string) (string, any) {

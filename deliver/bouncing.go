@@ -73,7 +73,7 @@ func (h *bounceHistory) isWidespread(since mail.Time, minSenders int) bool {
 // recordBounces updates the history of j's destination with a delivery's results.
 // d.mu must be held.
 func (d *Deliverer) recordBounces(j *Job, results []RecipientResult, now mail.Time) {
-	name := cmp.Or(j.Destination.Database, j.Destination.Addr)
+	name := cmp.Or(j.Destination.Database, j.Destination.Addr.String())
 	if slices.ContainsFunc(results, func(res RecipientResult) bool { return res.Reply.Code/100 == 2 && !res.Duplicate }) {
 		// A server that rejects every sender may still accept the resulting bounces.
 		if !j.NullSender {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -68,7 +69,7 @@ func TestBounceRunsCoverNextHopsButNotMXDomains(t *testing.T) {
 			}
 			d := w.start(t)
 			for i := range minBouncedSendersPerHour {
-				w.add("relay", 1, toAddress(addr), func(j *Job) {
+				w.add("relay", 1, toAddress(directory.Addr(addr)), func(j *Job) {
 					j.ReversePath = fmt.Sprintf("s%d@example.test", i)
 					j.Recipients[0].Address = fmt.Sprintf("r%d@domain.test", i)
 				})

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -16,7 +17,7 @@ func TestMailDoesNotBounceWhileOtherMembersCanReachDestination(t *testing.T) {
 		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult { return down(a) }
 		var isDownForAll atomic.Bool
 		c := w.config()
-		c.HasDetour = func(string) bool { return !isDownForAll.Load() }
+		c.HasDetour = func(directory.Addr) bool { return !isDownForAll.Load() }
 		d := Start(c)
 		defer d.Stop(t.Context())
 		w.add("DB1", 1, func(j *Job) { j.Expires = j.Accepted })

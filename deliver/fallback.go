@@ -29,10 +29,10 @@ const (
 // outage describes a smart host's failure while it has a fallback. The zero value
 // means that the smart host is in use.
 type outage struct {
-	fallback string     // the fallback's address
-	failedAt mail.Time  // latest failure
-	retryAt  mail.Time  // when a delivery may try the smart host again
-	reply    mail.Reply // latest error
+	fallback directory.Addr // the fallback's address
+	failedAt mail.Time      // latest failure
+	retryAt  mail.Time      // when a delivery may try the smart host again
+	reply    mail.Reply     // latest error
 	// probingUntil is how long held mail waits for a delivery that's trying the
 	// smart host again. It would otherwise be deferred with the old error.
 	probingUntil mail.Time
@@ -141,7 +141,7 @@ func (d *Deliverer) updateOutage(f *flight, results []RecipientResult, now mail.
 
 // activeFallback returns the address of the fallback that has recently been
 // taking c's mail, or "" if there is none.
-func (c *circuit) activeFallback(now mail.Time) string {
+func (c *circuit) activeFallback(now mail.Time) directory.Addr {
 	if c.isOpen() || now.Sub(c.outage.failedAt) > fallbackReportPeriod {
 		return ""
 	}

@@ -36,8 +36,8 @@ func newHostPair(first, second directory.NextHop) *hostPair {
 		time.Sleep(100 * time.Millisecond)
 		p.lock.Lock()
 		defer p.lock.Unlock()
-		p.contacts[a.Destination.Addr]++
-		return uniformResults(&a.Job, p.behavior[a.Destination.Addr])
+		p.contacts[string(a.Destination.Addr)]++
+		return uniformResults(&a.Job, p.behavior[string(a.Destination.Addr)])
 	}
 	return p
 }

@@ -2,7 +2,6 @@ package deliver
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/internal/directory"
@@ -99,13 +98,13 @@ type AlertSender struct {
 // mailbox databases, or another mail system. It's resolved when the job becomes
 // due.
 type Destination struct {
-	Key        mail.QueueKey // the job's queue
-	Addr       string        // such as lmtp://host:port, mx:domain or maildir:/path; empty if unresolved
-	Database   string        // mailbox database name; empty for other mail systems
-	Copy       string        // name of the database copy at Addr
-	Activation uint64        // changes whenever a copy becomes active, as in a failover or restore
-	IMAP       string        // the copy's IMAP address, for duplicate checks; may be empty
-	IsResubmit bool          // a resubmission queue, which gets fewer connections than new mail
+	Key        mail.QueueKey  // the job's queue
+	Addr       directory.Addr // such as lmtp://host:port, mx:domain or maildir:/path; empty if unresolved
+	Database   string         // mailbox database name; empty for other mail systems
+	Copy       string         // name of the database copy at Addr
+	Activation uint64         // changes whenever a copy becomes active, as in a failover or restore
+	IMAP       string         // the copy's IMAP address, for duplicate checks; may be empty
+	IsResubmit bool           // a resubmission queue, which gets fewer connections than new mail
 	// TookOverAt is when Copy replaced another active copy, or zero if it's the
 	// first. Resubmissions are throttled for a minute after that.
 	TookOverAt mail.Time
@@ -113,7 +112,7 @@ type Destination struct {
 
 // IsMX reports whether the destination is a domain whose servers are found
 // through MX records, and are therefore run by third parties.
-func (dest Destination) IsMX() bool { return strings.HasPrefix(dest.Addr, directory.MX+":") }
+func (dest Destination) IsMX() bool { return dest.Addr.IsMX() }
 
 // Recipient is a recipient that is due for delivery.
 type Recipient struct {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -78,7 +79,7 @@ func TestMXRetriesSkipShortDelays(t *testing.T) {
 }
 
 // toAddress routes a job to another mail system at addr.
-func toAddress(addr string) func(*Job) {
+func toAddress(addr directory.Addr) func(*Job) {
 	return func(j *Job) { j.Destination = Destination{Key: j.Destination.Key, Addr: addr} }
 }
 

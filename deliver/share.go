@@ -26,7 +26,7 @@ type pace struct {
 // smartHost returns dest's settings, or the zero value if it's a database or
 // is found through MX records.
 func (d *Deliverer) smartHost(dest Destination) directory.NextHop {
-	if d.NextHop == nil || dest.Key.NextHop() == "" || dest.IsMX() {
+	if d.NextHop == nil || directory.HopOf(dest.Key) == "" || dest.IsMX() {
 		return directory.NextHop{}
 	}
 	return d.NextHop(dest.Addr)

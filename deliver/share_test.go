@@ -38,8 +38,8 @@ func newRelayWorld(members int64, hops ...directory.NextHop) *relayWorld {
 func (w *relayWorld) start(t *testing.T) *Deliverer {
 	c := w.config()
 	c.Members = func() int { return int(w.members.Load()) }
-	c.HasDetour = func(string) bool { return w.hasDetour }
-	c.NextHop = func(addr string) directory.NextHop {
+	c.HasDetour = func(directory.Addr) bool { return w.hasDetour }
+	c.NextHop = func(addr directory.Addr) directory.NextHop {
 		h, _ := w.hops.LoadOrStore(addr, directory.NextHop{Address: addr})
 		return h.(directory.NextHop)
 	}
@@ -60,7 +60,7 @@ func (w *relayWorld) queue(addr string, messages int, change ...func(*Job)) {
 }
 
 func (w *relayWorld) addFor(addr string, recipients int, change ...func(*Job)) {
-	to := Destination{Key: mail.QueueRelay.Key(addr), Addr: addr}
+	to := Destination{Key: mail.QueueRelay.Key(addr), Addr: directory.Addr(addr)}
 	w.add(string(to.Key), recipients, append(change, func(j *Job) { j.Destination = to })...)
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -30,7 +31,9 @@ func TestDeadDomainIsToldFromBlockedPort(t *testing.T) {
 					// Without a server, this is a domain that DNS says doesn't exist.
 					return []RecipientResult{{Reply: mail.Reply{Code: 550, Enhanced: "5.1.2"}, Remote: c.replier}}
 				}
-				byMX := func(j *Job) { j.Destination = Destination{Key: j.Destination.Key, Addr: string(j.Destination.Key)} }
+				byMX := func(j *Job) {
+					j.Destination = Destination{Key: j.Destination.Key, Addr: directory.Addr(string(j.Destination.Key))}
+				}
 				d := w.start(t)
 				w.add("mx:dead.test", 1, byMX, c.change)
 				advance(time.Second)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -26,7 +27,10 @@ const (
 )
 
 // CopyID identifies a copy of a mailbox database.
-type CopyID struct{ Database, Addr string }
+type CopyID struct {
+	Database string
+	Addr     directory.Addr
+}
 
 // StorageSigns returns recent evidence of whether each copy can store mail: its
 // last successful delivery, the latest failures since then, and any deliveries
@@ -152,13 +156,12 @@ func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Rec
 		}{strings.NewReader(text), io.NopCloser(nil)}, nil
 	}
 
-	scheme, _, _ := strings.Cut(to.Addr, ":")
 	results := make(chan RecipientResult, 1)
-	go func() { results <- d.Transports[scheme].Deliver(ctx, a)[0] }() // a hung file system ignores ctx
+	go func() { results <- d.Transports[to.Addr.Scheme()].Deliver(ctx, a)[0] }() // a hung file system ignores ctx
 	select {
 	case res := <-results:
 		return res
 	case <-ctx.Done():
-		return RecipientResult{Reply: *mail.Replyf(451, "4.4.2", "timed out waiting for a reply"), Remote: to.Addr}
+		return RecipientResult{Reply: *mail.Replyf(451, "4.4.2", "timed out waiting for a reply"), Remote: to.Addr.String()}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/directory"
 )
 
 // stallAfterDot simulates servers that take nine minutes to reply to the final
@@ -29,7 +30,7 @@ func stallAfterDot(ctx context.Context, a *Attempt) []RecipientResult {
 }
 
 // toDomain routes a job by MX records.
-func toDomain(j *Job) { toAddress("mx:" + string(j.Destination.Key))(j) }
+func toDomain(j *Job) { toAddress(directory.Addr("mx:" + string(j.Destination.Key)))(j) }
 
 // The servers reply promptly at first, so their later deliveries start as fast
 // and aren't subject to the limits on slow ones.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -97,15 +97,14 @@ const DuplicateText = "the mailbox already has this message"
 // ready to accept mail, without sending any. Probe must return promptly once
 // ctx is done.
 type Prober interface {
-	Probe(ctx context.Context, addr string) error
+	Probe(ctx context.Context, addr directory.Addr) error
 }
 
 // Probe checks addr using the transport for its scheme, and returns nil if mail
 // could be delivered there now. It returns an error if that transport isn't a
 // Prober.
-func Probe(ctx context.Context, transports map[string]Transport, addr string) error {
-	scheme, _, _ := strings.Cut(addr, ":")
-	p, ok := transports[scheme].(Prober)
+func Probe(ctx context.Context, transports map[string]Transport, addr directory.Addr) error {
+	p, ok := transports[addr.Scheme()].(Prober)
 	if !ok {
 		return fmt.Errorf("probe %s: not supported for this address type", addr)
 	}

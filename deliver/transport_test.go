@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -22,7 +23,7 @@ func TestProbeUsesTransportOfScheme(t *testing.T) {
 		"maildir:/mail":     "not supported for this address type",
 		"":                  "not supported for this address type",
 	} {
-		if err := Probe(t.Context(), transports, addr); err == nil || !strings.Contains(err.Error(), want) {
+		if err := Probe(t.Context(), transports, directory.Addr(addr)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: error %v, want %q", addr, err, want)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -105,7 +106,7 @@ func (w *world) add(key string, n int, change ...func(*Job)) *Job {
 	t := now()
 	j := &Job{
 		ID: mail.NewID(t, w.seq, 0), ReversePath: "sender@example.org", Accepted: t, Expires: t.Add(48 * time.Hour),
-		Destination: Destination{Key: mail.QueueKey(key), Addr: "lmtp://" + key, Database: key, Copy: "c1", Activation: 1},
+		Destination: Destination{Key: mail.QueueKey(key), Addr: directory.Addr("lmtp://" + key), Database: key, Copy: "c1", Activation: 1},
 		Fields:      mail.Fields{MessageID: "<1@example.org>", Subject: "hello"},
 	}
 	for i := range n {
@@ -331,7 +332,7 @@ func (w *world) activate(key, addr string) {
 	w.set(func() {
 		for _, j := range w.rows[key] {
 			w.moved[j.Destination] = true
-			j.Destination.Addr, j.Destination.Copy, j.Destination.Activation = addr, "c2", j.Destination.Activation+1
+			j.Destination.Addr, j.Destination.Copy, j.Destination.Activation = directory.Addr(addr), "c2", j.Destination.Activation+1
 			w.next[j] = now()
 		}
 	})

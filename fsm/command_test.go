@@ -594,12 +594,12 @@ func (s *script) directory(a args) string {
 	switch word(0) {
 	case "domain":
 		x := directory.Domain{Name: word(1), Kind: directory.Accepted, Database: a.get("database", ""), AnyMailbox: a.get("any", "") == "true", Verify: a.get("verify", "") == "true"}
-		if x.NextHop = a.get("next-hop", ""); x.NextHop != "" {
+		if x.NextHop = directory.Addr(a.get("next-hop", "")); x.NextHop != "" {
 			x.Kind = directory.Relay
 		}
 		for _, route := range list("sender-routes") {
 			sender, hop, _ := strings.Cut(route, ">")
-			x.SenderRoutes = append(x.SenderRoutes, directory.SenderRoute{Sender: sender, NextHop: hop})
+			x.SenderRoutes = append(x.SenderRoutes, directory.SenderRoute{Sender: sender, NextHop: directory.Addr(hop)})
 		}
 		d.Domains = append(d.Domains, x)
 	case "mailbox":
@@ -622,9 +622,13 @@ func (s *script) directory(a args) string {
 //	next-hop remove ADDRESS
 func (s *script) nextHop(a args) string {
 	if a.word(0) == "remove" {
-		return s.apply(command.KindNextHop, command.NextHops{Remove: a.words[1:], Force: a.has("force")})
+		c := command.NextHops{Force: a.has("force")}
+		for _, address := range a.words[1:] {
+			c.Remove = append(c.Remove, directory.Addr(address))
+		}
+		return s.apply(command.KindNextHop, c)
 	}
-	h := directory.NextHop{Address: a.word(0), Credential: a.get("credential", ""), CA: a.get("ca", ""), TLSName: a.get("tls-name", "")}
+	h := directory.NextHop{Address: directory.Addr(a.word(0)), Credential: a.get("credential", ""), CA: a.get("ca", ""), TLSName: a.get("tls-name", "")}
 	if err := h.TLS.UnmarshalText([]byte(a.get("tls", ""))); err != nil {
 		s.fail("%v", err)
 	}
@@ -672,7 +676,7 @@ func (s *script) database(a args) string {
 			"healthy", "except", "disabled", "delimiters", "names", "damage", "wait", "compared":
 			continue
 		}
-		if x.Name, x.Addr = p[0], p[1]; c.Op == "report" {
+		if x.Name, x.Addr = p[0], directory.Addr(p[1]); c.Op == "report" {
 			x.DataThrough, x.Addr = s.now.Add(s.span(p[1])), ""
 		}
 		c.Copies = append(c.Copies, x)
@@ -807,7 +811,7 @@ func (s *script) health(a args) string {
 		if p[1] != "healthy" && p[1] != "dead" {
 			continue
 		}
-		x := command.CopyHealth{Database: a.word(0), Copy: p[0], Addr: a.get("addr", ""), Healthy: p[1] == "healthy", Text: a.get("text", "")}
+		x := command.CopyHealth{Database: a.word(0), Copy: p[0], Addr: directory.Addr(a.get("addr", "")), Healthy: p[1] == "healthy", Text: a.get("text", "")}
 		if c := d.Copy(p[0]); c != nil && x.Addr == "" {
 			x.Addr = c.Addr
 		}

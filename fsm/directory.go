@@ -87,7 +87,7 @@ func DirectoryVersion(t tables.Tables, c command.Directory) (version uint64) {
 // that writes hops.
 func NextHopsVersion(t tables.Tables, hops []directory.NextHop) (version uint64) {
 	for _, h := range hops {
-		version += t.VersionOf(ops.NextHop, h.Address)
+		version += t.VersionOf(ops.NextHop, string(h.Address))
 	}
 	return version
 }

@@ -170,22 +170,22 @@ func countAddresses(t tables.Tables, counts map[string]*addressCount, c command.
 // that's queued for hop without a route. written lists the domains that the change
 // adds or updates, and after looks up a domain as it will be after the change.
 func wouldStrandMail(
-	t tables.Tables, d directory.Domain, hop string, written []directory.Domain, after func(string) (directory.Domain, bool),
+	t tables.Tables, d directory.Domain, hop directory.Addr, written []directory.Domain, after func(string) (directory.Domain, bool),
 ) bool {
 	// With MX routing ("mx:"), each recipient domain has its own next hop, such
 	// as "mx:example.org", so other domains that use "mx:" don't share d's. The
 	// default route ("*") covers all unlisted domains, so we assume that any
 	// such next hop belongs to it.
-	if hop == directory.MX+":" {
+	if hop == directory.AnyMX {
 		return hasQueued(t, func(queue mail.QueueKey) bool {
-			domain, ok := strings.CutPrefix(queue.NextHop(), hop)
-			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
+			to := directory.HopOf(queue)
+			return to.IsMX() && (to.Target() == d.Key() || d.Name == directory.DefaultRoute)
 		})
 	}
 
 	// Look at the queue first, since reading every domain for each one that's
 	// removed would stall the state machine.
-	relayQueue := mail.QueueRelay.Key(hop)
+	relayQueue := hop.Queue()
 	if !t.HasParked(relayQueue) && !hasQueued(t, func(queue mail.QueueKey) bool { return queue == relayQueue }) {
 		return false
 	}
@@ -220,7 +220,7 @@ func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
 // NextHopWarnings returns a warning for each next hop in addresses whose
 // settings can't safely be removed, because queued mail needs them. That mail
 // would be sent without a password or encryption, or not sent at all.
-func NextHopWarnings(t tables.Tables, addresses []string) (warnings []string) {
+func NextHopWarnings(t tables.Tables, addresses []directory.Addr) (warnings []string) {
 	for _, address := range addresses {
 		h, ok := t.NextHop(address)
 		if !ok {
@@ -232,7 +232,7 @@ func NextHopWarnings(t tables.Tables, addresses []string) (warnings []string) {
 		databaseQueues := map[mail.QueueKey]bool{}
 		for d := range t.Databases() {
 			for _, c := range d.Copies {
-				if directory.NextHopKey(c.Addr) == h.Key() {
+				if c.Addr.Key() == h.Key() {
 					databaseQueues[mail.QueueDatabase.Key(d.Name)] = true
 				}
 			}
@@ -242,13 +242,7 @@ func NextHopWarnings(t tables.Tables, addresses []string) (warnings []string) {
 			if queue.Kind() != mail.QueueRelay {
 				return databaseQueues[queue]
 			}
-			// An MX domain without its own settings uses the shared ones.
-			const sharedMX = directory.MX + ":"
-			settings, hasSettings := t.NextHop(queue.NextHop())
-			if !hasSettings && strings.HasPrefix(queue.NextHop(), sharedMX) {
-				return h.Key() == sharedMX
-			}
-			return directory.NextHopKey(queue.NextHop()) == h.Key() || directory.NextHopKey(settings.Fallback) == h.Key()
+			return directory.UsesSettings(directory.HopOf(queue), h.Key(), t.NextHop)
 		}
 		if hasQueued(t, usesHop) {
 			warnings = append(warnings, fmt.Sprintf(

@@ -22,7 +22,7 @@ func TestRelayDomainCanBeReplacedIfNextHopStays(t *testing.T) {
 
 		result := m.do(command.KindDirectory, command.Directory{
 			Remove:  []command.ObjectName{{Kind: ops.Domain, Name: "old.example"}},
-			Domains: []directory.Domain{{Name: "new.example", Kind: directory.Relay, NextHop: newHop}},
+			Domains: []directory.Domain{{Name: "new.example", Kind: directory.Relay, NextHop: directory.Addr(newHop)}},
 		})
 		if isRejected := result.Rejected != nil; isRejected != wantRejected {
 			t.Errorf("new next hop %s: got rejection %v, want one: %t", newHop, result.Rejected, wantRejected)

@@ -66,7 +66,7 @@ var golden = map[command.Kind]struct {
 		Groups:    []directory.Group{{Address: "g@example.test", Members: []string{"a@example.test"}}},
 		Remove:    []command.ObjectName{{Kind: "domain", Name: "old.example"}}}},
 	command.KindNextHop: {"next-hop", command.NextHops{Put: []directory.NextHop{{Address: "smtp://hop.example:587", TLS: directory.TLSVerified,
-		CA: "-----BEGIN CERTIFICATE-----", TLSName: "mail.example", Credential: "isp"}}, Remove: []string{"mx:old.example"}}},
+		CA: "-----BEGIN CERTIFICATE-----", TLSName: "mail.example", Credential: "isp"}}, Remove: []directory.Addr{"mx:old.example"}}},
 	command.KindDatabase: {"database", command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "lmtp://host:24", Site: "west",
 		Lag: 3_600_000, Preference: 2, Slack: 60_000, DataThrough: begin, Live: true}}}},
 	command.KindToken:        {"token", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3}},

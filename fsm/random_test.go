@@ -414,7 +414,7 @@ func (w *world) rare() {
 
 // databases changes databases and reports on their copies.
 func (w *world) databases() {
-	c := tables.Copy{Name: []string{"a", "b", "c"}[w.rng.IntN(3)], Addr: []string{"maildir:/x", "maildir:/c"}[w.rng.IntN(2)]}
+	c := tables.Copy{Name: []string{"a", "b", "c"}[w.rng.IntN(3)], Addr: []directory.Addr{"maildir:/x", "maildir:/c"}[w.rng.IntN(2)]}
 	if w.chance(2) {
 		c.DataThrough = w.now.Add(-time.Duration(w.rng.IntN(300)) * time.Second)
 	}

@@ -96,9 +96,9 @@ func newBenchBoundary(b *testing.B, bad string) *benchBoundary {
 	for m.queue.Ready() != nil {
 		s.pause("ready")
 	}
-	s.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + s.live()}}})
+	s.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + s.live())}}})
 	s.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "live.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"},
-		{Name: "bad.test", Kind: directory.Relay, NextHop: "smtp://" + bad}}})
+		{Name: "bad.test", Kind: directory.Relay, NextHop: directory.Addr("smtp://" + bad)}}})
 	s.suspend(s.bad, true)
 	return s
 }

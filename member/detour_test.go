@@ -52,7 +52,7 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(func() { listener.Close() })
 	addr := "lmtp://" + listener.Addr().String()
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: addr}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr(addr)}}})
 	domain := directory.Domain{Name: "two.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB2"}
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
 	first, second := h.members[0], h.members[1]
@@ -71,7 +71,7 @@ func TestOthersDeliverWhatOneMemberCannot(t *testing.T) {
 	if second.queue.HasDetour("lmtp://127.0.0.1:1") {
 		t.Error("got a detour for a destination that no member can reach")
 	}
-	if second.queue.HasDetour("maildir:" + h.mail()) {
+	if second.queue.HasDetour(directory.Addr("maildir:" + h.mail())) {
 		t.Error("got a detour for a destination that the member can reach itself")
 	}
 
@@ -108,7 +108,7 @@ func TestDestinationIsUpAfterDetourEnds(t *testing.T) {
 	server := mailbox.New(mailbox.Options{Dir: t.TempDir(), Host: "mbx.example.test", Logger: hclog.NewNullLogger()})
 	go func() { _ = server.Serve(wall) }()
 	t.Cleanup(func() { listener.Close() })
-	copies := []tables.Copy{{Name: "a", Addr: "lmtp://" + listener.Addr().String()}}
+	copies := []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + listener.Addr().String())}}
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: copies})
 	domain := directory.Domain{Name: "two.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB2"}
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})

@@ -17,6 +17,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/member/datadir"
 )
@@ -71,7 +72,7 @@ func useDataDirectory(t *testing.T, file string) {
 	h.until("it leads", func() bool { return h.members[i].node.Lease().Valid() })
 	// The original database copy no longer exists, so activate another, which must
 	// receive both messages.
-	copyB := tables.Copy{Name: "b", Addr: "maildir:" + h.mail()}
+	copyB := tables.Copy{Name: "b", Addr: directory.Addr("maildir:" + h.mail())}
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{copyB}})
 	h.propose(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Reason: "long gone"})
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})

@@ -187,7 +187,7 @@ func (c *formingCluster) form() {
 func (c *formingCluster) addMailboxes() {
 	c.t.Helper()
 	c.propose(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-resubmit-time-span": "6s"}})
-	c.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "maildir:" + c.mail()}}})
+	c.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("maildir:" + c.mail())}}})
 	domain := directory.Domain{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}
 	c.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
 	for _, m := range c.members {

@@ -11,6 +11,7 @@ import (
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 	"mailraft/member/alert"
@@ -21,7 +22,7 @@ import (
 // the members whose copy is missing or wrong.
 
 // testLoginMethod is the RPC that has a member log in to a next hop.
-var testLoginMethod = link.Method[string, api.LoginResult]{Kind: 0x54}
+var testLoginMethod = link.Method[directory.Addr, api.LoginResult]{Kind: 0x54}
 
 // testLoginTimeout exceeds the transport's own timeout, so that a hanging server
 // isn't reported as an unresponsive member.
@@ -29,7 +30,7 @@ const testLoginTimeout = time.Minute
 
 // testLogins has every member log in to the next hop at addr, and returns the
 // results sorted by member.
-func (m *Member) testLogins(ctx context.Context, addr string) []api.LoginResult {
+func (m *Member) testLogins(ctx context.Context, addr directory.Addr) []api.LoginResult {
 	ctx, cancel := context.WithTimeout(ctx, testLoginTimeout)
 	defer cancel()
 
@@ -52,14 +53,14 @@ func (m *Member) testLogins(ctx context.Context, addr string) []api.LoginResult 
 	return results
 }
 
-func (m *Member) handleTestLogin(ctx context.Context, peer pki.Identity, addr string) (api.LoginResult, error) {
+func (m *Member) handleTestLogin(ctx context.Context, peer pki.Identity, addr directory.Addr) (api.LoginResult, error) {
 	if peer.Role != pki.RoleMember {
 		return api.LoginResult{}, errors.New("only members can request a login test")
 	}
 	return m.testLogin(ctx, addr), nil
 }
 
-func (m *Member) testLogin(ctx context.Context, addr string) api.LoginResult {
+func (m *Member) testLogin(ctx context.Context, addr directory.Addr) api.LoginResult {
 	// The next hop may only just have been added. Without a quorum, it can't
 	// have been, so the test can go ahead.
 	_ = m.catchUp(ctx)
@@ -79,7 +80,7 @@ func (m *Member) testLogin(ctx context.Context, addr string) api.LoginResult {
 }
 
 // deliversTo reports whether this member may have to send anything to addr.
-func (m *Member) deliversTo(v *tables.View, addr string) bool {
+func (m *Member) deliversTo(v *tables.View, addr directory.Addr) bool {
 	return !m.id.Witness || alert.UsesServer(v, addr)
 }
 
@@ -101,8 +102,8 @@ func (m *Member) credentialNotices() []mail.MemberProblem {
 		if err := m.outgoing.CheckCredential(hop.Address); err != nil {
 			// The settings of a replaced smart host can outlive its credential.
 			const text = "%s; fix that on this member, or if you no longer use this next hop, remove it by command or from the settings file"
-			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address)
-			notices = append(notices, mail.Problemf("unusable-credential", hop.Address, text, describeLoginError(err)).WithFixes(
+			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address.String())
+			notices = append(notices, mail.Problemf("unusable-credential", hop.Address.String(), text, describeLoginError(err)).WithFixes(
 				mail.Fix{Label: "Fix the credential, then reload " + m.cfg.Name, Task: mail.TaskReload},
 				report.NextHopTest("Then test it", hop.Address),
 				mail.Fix{Label: "Or remove the next hop, if you no longer use it", Command: remove}))

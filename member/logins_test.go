@@ -71,9 +71,9 @@ func newLoginBoundary(t *testing.T, passwords ...string) (*testBoundary, *loginS
 	for i, password := range passwords {
 		h.setPassword(i, password)
 	}
-	hop := directory.NextHop{Address: s.addr, TLS: directory.TLSRequired, Credential: "isp"}
+	hop := directory.NextHop{Address: directory.Addr(s.addr), TLS: directory.TLSRequired, Credential: "isp"}
 	h.propose(command.KindNextHop, command.NextHops{Put: []directory.NextHop{hop}})
-	domain := directory.Domain{Name: "far.test", Kind: directory.Relay, NextHop: s.addr}
+	domain := directory.Domain{Name: "far.test", Kind: directory.Relay, NextHop: directory.Addr(s.addr)}
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
 	h.sameState()
 	return h, s
@@ -106,7 +106,7 @@ func TestMailIsHandedToMemberThatCanLogIn(t *testing.T) {
 	}
 
 	var failed []string
-	for _, r := range first.testLogins(t.Context(), s.addr) {
+	for _, r := range first.testLogins(t.Context(), directory.Addr(s.addr)) {
 		if strings.Contains(r.Error, "535") {
 			failed = append(failed, r.Member)
 		} else if !strings.HasPrefix(r.Session, "logged in as relay") {
@@ -128,9 +128,9 @@ func TestMailStaysIfNoMemberCanLogIn(t *testing.T) {
 	h, s := newLoginBoundary(t, "wrong", "wrong", "wrong")
 	first := h.members[0]
 	m := h.submit(0, []byte("Subject: test\r\n\r\nbody\r\n"), "u@far.test")
-	h.until("m1 has failed to log in", func() bool { return first.outgoing.LoginFailure(s.addr) != nil })
+	h.until("m1 has failed to log in", func() bool { return first.outgoing.LoginFailure(directory.Addr(s.addr)) != nil })
 	for range 20 {
-		if first.queue.HasDetour(s.addr) {
+		if first.queue.HasDetour(directory.Addr(s.addr)) {
 			t.Fatal("got a detour")
 		}
 	}
@@ -177,9 +177,9 @@ func TestWitnessOnlyNeedsCredentialsForAlerts(t *testing.T) {
 		alertAddress, fallback string
 		isNeeded               bool
 	}{{"", "", false}, {"a@far.test", "", true}, {"a@ops.test", "", false}, {"a@ops.test", s.addr, true}} {
-		h.propose(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: alertHop, Fallback: tt.fallback}}})
+		h.propose(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: alertHop, Fallback: directory.Addr(tt.fallback)}}})
 		h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"alert-address": tt.alertAddress}})
-		if result := w.testLogin(t.Context(), s.addr); (result.Error != "") != tt.isNeeded {
+		if result := w.testLogin(t.Context(), directory.Addr(s.addr)); (result.Error != "") != tt.isNeeded {
 			t.Errorf("%+v: got result %+v", tt, result)
 		}
 		if got := w.credentialNotices(); (len(got) > 0) != tt.isNeeded {

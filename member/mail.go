@@ -13,6 +13,7 @@ import (
 	"mailraft/deliver/mx"
 	"mailraft/deliver/remote"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/member/copies"
 	"mailraft/member/datadir"
@@ -40,7 +41,7 @@ func (m *Member) openMail() error {
 	// mounted.
 	mayCreate := func(path string) bool { return copies.MayCreateMaildir(m.fsm, path) }
 	m.transports = map[string]deliver.Transport{
-		maildir.Scheme: &maildir.Transport{Host: m.cfg.Hostname, Create: mayCreate},
+		directory.Maildir: &maildir.Transport{Host: m.cfg.Hostname, Create: mayCreate},
 	}
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin, BaseAddress: m.queue.BaseAddress}
 	m.mailboxInventories = &copies.Inventories{State: m.fsm, Reader: reader}

@@ -90,7 +90,7 @@ func startTestBoundary(t *testing.T, n int, takeoverSpan time.Duration, tune []f
 	}
 	h.start(0)
 	h.until("the first member leads", func() bool { return h.members[0].node.Lease().Valid() })
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: "maildir:" + h.mail()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("maildir:" + h.mail())}}})
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: directory.Accepted, AnyMailbox: true, Database: "DB1"}}})
 	for i := 1; i < n; i++ {
 		h.join(i)

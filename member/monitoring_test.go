@@ -16,6 +16,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/member/config"
 )
 
@@ -24,7 +25,7 @@ func TestMonitoringFilesMatchMetrics(t *testing.T) {
 	dir := t.TempDir()
 	h := newTestBoundary(t, 2, func(c *config.Config) { c.SMTP.TLSCert, c.SMTP.TLSKey = writeCertificate(t, dir) })
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
-	passive := tables.Copy{Name: "b", Addr: "maildir:" + t.TempDir()}
+	passive := tables.Copy{Name: "b", Addr: directory.Addr("maildir:" + t.TempDir())}
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{passive}})
 	h.submit(0, []byte("Subject: waits\r\n\r\nfor a suspended queue\r\n"))
 	h.rcpt(0, "eve@unknown.test") // is rejected

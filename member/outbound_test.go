@@ -21,7 +21,7 @@ func TestNextHopsAndOwnHosts(t *testing.T) {
 		"smtp://hop.example:25": directory.TLSVerified, "smtp://other.example": directory.TLSMay, "lmtp://10.0.0.1:24": directory.TLSMay,
 		"mx:x.example": directory.TLSRequired, "mx:bank.example": directory.TLSVerified,
 	} {
-		if got := m.queue.NextHop(addr).Policy(); got != want {
+		if got := m.queue.NextHop(directory.Addr(addr)).Policy(); got != want {
 			t.Errorf("%s: %s, want %s", addr, got, want)
 		}
 	}

@@ -103,7 +103,7 @@ func (s *mailboxes) set(known string) {
 func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna bob")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Verify: new(true), Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Verify: new(true), Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + server.Addr().String())}}})
 	h.propose(command.KindDirectory, command.Directory{
 		Domains:   []directory.Domain{{Name: "asked.test", Kind: directory.Accepted, Database: "DB2"}, {Name: "new.test", Kind: directory.Accepted, Database: "DB2"}},
 		Mailboxes: []directory.Mailbox{{Address: "listed@asked.test", Database: "DB2"}}})
@@ -113,7 +113,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 			t.Errorf("member %d, %s: got %d, want %d", i, address, got, code)
 		}
 	}
-	if err := h.members[0].recipientVerifier.Check(t.Context(), "lmtp://"+server.Addr().String(), "asked.test"); err != nil {
+	if err := h.members[0].recipientVerifier.Check(t.Context(), directory.Addr("lmtp://"+server.Addr().String()), "asked.test"); err != nil {
 		t.Error(err)
 	}
 	wantAfterRetries := func(address string, code int) { // the member replies 450 if the mailbox server is slow
@@ -141,7 +141,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	want(1, "bob@asked.test", 450)
 
 	empty := newMailboxes(t, "")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + empty.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + empty.Addr().String())}}})
 	want(1, "anna@asked.test", 250) // and the cached result is refreshed
 	h.until("a member says that anna is refused", func() bool { return h.rcpt(1, "anna@asked.test") == 450 })
 	// The server has lost its users, so no member knows whether bob exists.
@@ -151,7 +151,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	// Without the other member, this one can't tell whether the recipient has been
 	// added to the directory.
 	server = newMailboxes(t, "anna")
-	copies := []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}
+	copies := []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + server.Addr().String())}}
 	moved := h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: copies})
 	// If it asked the empty server instead, it would doubt the rejection for an hour.
 	if err := h.members[1].WaitApplied(h.ctx, moved.Index); err != nil {
@@ -172,7 +172,7 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 func TestMailDoesNotBounceWhileServerHasLostItsUsers(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna")
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + server.Addr().String())}}})
 	h.propose(command.KindDirectory, command.Directory{
 		Domains:   []directory.Domain{{Name: "listed.test", Kind: directory.Accepted, Database: "DB2"}},
 		Mailboxes: []directory.Mailbox{{Address: "anna@listed.test"}, {Address: "bob@listed.test"}, {Address: "carl@listed.test"}}})

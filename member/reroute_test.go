@@ -18,7 +18,7 @@ import (
 func TestQueuedMailFollowsDirectory(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "maildir:" + filepath.Join(h.dir, "mail2")}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("maildir:" + filepath.Join(h.dir, "mail2"))}}})
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 	id := h.submit(0, []byte("Subject: moved\r\n\r\n")).ID
 	recipient := func() tables.Recipient {

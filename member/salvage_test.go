@@ -43,10 +43,10 @@ func TestSalvagedBounceUsesNoticeNextHop(t *testing.T) {
 		h.propose(command.KindMessage, command.MessageChange{Op: ops.Bounce, IDs: []mail.ID{h.allRows(0)[0].ID}})
 		h.until("the bounce is queued for Postfix", func() bool {
 			rows := h.allRows(0)
-			return len(rows) == 2 && rows[1].Recipients[0].NextHop == hop
+			return len(rows) == 2 && rows[1].Recipients[0].NextHop.String() == hop
 		})
 	})
-	if r := salvaged.Recipients[0]; r.NextHop != hop {
+	if r := salvaged.Recipients[0]; r.NextHop.String() != hop {
 		t.Errorf("the bounce for %s is in queue %s, want relay/%s", r.Address, r.Destination(), hop)
 	}
 }
@@ -55,7 +55,7 @@ func TestSalvagedBounceUsesNoticeNextHop(t *testing.T) {
 // salvage must not send the message to Bob again.
 func TestSalvageDoesNotForwardAgain(t *testing.T) {
 	h := newLoneMember(t)
-	h.propose(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + freeAddr(t)}}})
+	h.propose(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr("lmtp://" + freeAddr(t))}}})
 	h.propose(command.KindDirectory, command.Directory{
 		Mailboxes: []directory.Mailbox{{Address: "anna@example.test", Database: "DB2"}},
 		Groups:    []directory.Group{{Address: "anna@example.test", Members: []string{"anna@example.test", "bob@example.test"}}},

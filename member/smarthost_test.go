@@ -64,7 +64,7 @@ func TestMailAndBounceAreAdaptedForSmartHost(t *testing.T) {
 	h.propose(command.KindConfigure, command.Configure{
 		Set: map[string]string{"reject-message-on-shadow-failure": "false", "alert-sender": "alerts@provider.test"}})
 	h.propose(command.KindDirectory, command.Directory{
-		Domains: []directory.Domain{{Name: directory.DefaultRoute, Kind: directory.Relay, NextHop: "smtp://" + l.Addr().String()}}})
+		Domains: []directory.Domain{{Name: directory.DefaultRoute, Kind: directory.Relay, NextHop: directory.Addr("smtp://" + l.Addr().String())}}})
 
 	to := []string{"bob@far.test", "unknown@far.test"}
 	text := "From: root (Cron Daemon)\r\n\r\n" + strings.Repeat("z", 999) + "\r\n"

@@ -14,6 +14,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/remote"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -241,7 +242,7 @@ func deliverTo(t *testing.T, out *remote.Transport, addr, body string) {
 func attemptAt(addr, body string) *deliver.Attempt {
 	return &deliver.Attempt{
 		ID: mail.NewID(1e12, 5, 0), ReversePath: "a@b.example", Content: mail.Content{Size: int64(len(body))}, Accepted: 1e12,
-		Destination: deliver.Destination{Key: "db/DB1", Addr: "smtp://" + addr},
+		Destination: deliver.Destination{Key: "db/DB1", Addr: directory.Addr("smtp://" + addr)},
 		Recipients:  []deliver.Recipient{{Address: "c@example.org"}}, EnvelopeRecipients: []string{"c@example.org"},
 		Open:           func() (io.ReadSeekCloser, error) { return content{bytes.NewReader([]byte(body))}, nil },
 		BeginFinalStep: func() error { return nil },

@@ -33,14 +33,14 @@ const (
 // Resolution describes a recipient that an address resolves to, and where its
 // mail would be delivered.
 type Resolution struct {
-	Original string      `json:"original"` // address that was looked up
-	Address  string      `json:"address"`  // recipient after expanding aliases and groups
-	Kind     string      `json:"kind"`     // mailbox, relay or failed
-	Database string      `json:"database,omitempty"`
-	NextHop  string      `json:"next_hop,omitempty"`
-	Via      []string    `json:"via,omitempty"`   // groups through which the recipient was reached
-	Reply    *mail.Reply `json:"reply,omitempty"` // why delivery would fail
-	RCPT     *mail.Reply `json:"rcpt,omitempty"`  // reply to the SMTP RCPT command for a client without relay permission
+	Original string         `json:"original"` // address that was looked up
+	Address  string         `json:"address"`  // recipient after expanding aliases and groups
+	Kind     string         `json:"kind"`     // mailbox, relay or failed
+	Database string         `json:"database,omitempty"`
+	NextHop  directory.Addr `json:"next_hop,omitempty"`
+	Via      []string       `json:"via,omitempty"`   // groups through which the recipient was reached
+	Reply    *mail.Reply    `json:"reply,omitempty"` // why delivery would fail
+	RCPT     *mail.Reply    `json:"rcpt,omitempty"`  // reply to the SMTP RCPT command for a client without relay permission
 	// What the mailbox server has reported about the recipient. Only included
 	// if the recipient isn't in the directory and its domain is verified,
 	// meaning that mailraft asks the mailbox server about unlisted recipients.

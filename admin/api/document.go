@@ -62,8 +62,8 @@ func checkEntries(data []byte, root jsontext.Pointer, doc Document) error {
 
 // checkUnique returns an error if two entries have the same key. They were
 // decoded from list in data.
-func checkUnique[T any](data []byte, list jsontext.Pointer, entries []T, key func(T) string) error {
-	seen := map[string]int{} // key -> index
+func checkUnique[T any, K ~string](data []byte, list jsontext.Pointer, entries []T, key func(T) K) error {
+	seen := map[K]int{} // key -> index
 	for i, x := range entries {
 		k := key(x)
 		if j, isRepeated := seen[k]; isRepeated && k != "" { // validation reports a missing name

@@ -20,6 +20,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -90,7 +91,7 @@ func newStatus() api.Status {
 	d := api.Database{Name: "DB1", Active: "a", Activation: 4}
 	for _, name := range []string{"a", "b"} {
 		c := api.DatabaseCopy{Health: &api.CopyHealth{Healthy: true}}
-		c.Name, c.Addr = name, "lmtp://mbx-"+name+".test:24"
+		c.Name, c.Addr = name, directory.Addr("lmtp://mbx-"+name+".test:24")
 		d.Copies = append(d.Copies, c)
 	}
 	st.Databases = []api.Database{d}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 
@@ -141,10 +142,7 @@ func percent(share float64) string {
 	return strings.TrimRight(strings.TrimRight(text, "0"), ".") + "%"
 }
 
-const (
-	smtpPort = "25"  // omitted from names, since almost every next hop uses it
-	anyMX    = "mx:" // next hop that stands for all MX-routed domains
-)
+const smtpPort = "25" // omitted from names, since almost every next hop uses it
 
 // describeDestination returns the display name of a queue's destination and a
 // description of its kind, such as "DB1" and "mailbox database".
@@ -156,10 +154,11 @@ func describeDestination(queue mail.QueueKey) (name, kind string) {
 	case mail.QueueResubmit:
 		return name + ", resubmitted", "resubmissions"
 	case mail.QueueRelay:
-		if name == anyMX {
+		hop := directory.HopOf(queue)
+		if hop == directory.AnyMX {
 			return "Other domains", "via MX lookup"
 		}
-		name = strings.TrimPrefix(strings.TrimPrefix(name, "smtp://"), "smtps://")
+		name = strings.TrimPrefix(hop.String(), hop.Scheme()+"://")
 		return strings.TrimSuffix(name, ":"+smtpPort), "next hop"
 	}
 	return string(queue), ""

@@ -147,7 +147,7 @@ func putDatabase(p *planning.Plan, cluster Cluster, check *verifyCheck, put comm
 func warnSMTPCopies(p *planning.Plan, old, next tables.Database) {
 	isAtRisk := func(d tables.Database, name string) bool {
 		c := d.Copy(name)
-		return c != nil && len(d.Copies) > 1 && strings.HasPrefix(c.Addr, "smtp")
+		return c != nil && len(d.Copies) > 1 && c.Addr.IsSMTP()
 	}
 	for _, c := range next.Copies {
 		if isAtRisk(next, c.Name) && !isAtRisk(old, c.Name) {

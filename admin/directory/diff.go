@@ -74,8 +74,8 @@ func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
 
 func copyKey(c api.Copy) string { return c.Name }
 
-func indexBy[T any](objects []T, key func(T) string) map[string]T {
-	index := map[string]T{}
+func indexBy[T any, K comparable](objects []T, key func(T) K) map[K]T {
+	index := map[K]T{}
 	for _, x := range objects {
 		index[key(x)] = x
 	}
@@ -85,7 +85,7 @@ func indexBy[T any](objects []T, key func(T) string) map[string]T {
 // changedObjects returns the objects in next that aren't identical in old. If
 // old has conflicting entries for an object, either may be in force, so the
 // object counts as changed.
-func changedObjects[T any](old, next []T, key func(T) string) []T {
+func changedObjects[T any, K comparable](old, next []T, key func(T) K) []T {
 	index := indexBy(old, key)
 	for _, x := range old {
 		if !reflect.DeepEqual(index[key(x)], x) {
@@ -160,6 +160,6 @@ func shouldRemoveUndeclared(v *tables.View, n api.ObjectName) bool {
 		g, exists := v.Group(n.Name, directory.CurrentVersion)
 		return exists && len(g.Sources) == 0
 	}
-	_, exists := v.NextHop(n.Name)
+	_, exists := v.NextHop(directory.Addr(n.Name))
 	return exists
 }

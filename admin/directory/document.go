@@ -70,7 +70,7 @@ func FindSurplus(v *tables.View, doc api.Document, prune bool) (s Removals, warn
 		}
 	}
 	for x := range v.NextHops() {
-		addIfSurplus(ops.NextHop, x.Address, x.Key(), doc.NextHops != nil)
+		addIfSurplus(ops.NextHop, string(x.Address), string(x.Key()), doc.NextHops != nil)
 	}
 	for x := range v.Domains() {
 		addIfSurplus(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
@@ -90,7 +90,7 @@ func FindSurplus(v *tables.View, doc api.Document, prune bool) (s Removals, warn
 func objectKeys(doc api.Document) map[api.ObjectName]bool {
 	listed := map[api.ObjectName]bool{}
 	for _, x := range doc.NextHops {
-		listed[api.ObjectName{Kind: ops.NextHop, Name: x.Key()}] = true
+		listed[api.ObjectName{Kind: ops.NextHop, Name: string(x.Key())}] = true
 	}
 	for _, x := range doc.Domains {
 		listed[api.ObjectName{Kind: ops.Domain, Name: x.Key()}] = true

@@ -42,7 +42,7 @@ type draft struct {
 	domainChanges  command.Directory   // domains to write and to remove
 	domainEdits    []addressChange     // the same changes, individually
 	addressChanges []addressChange     // changes to mailboxes and groups
-	removedHops    []string            // addresses of the next hops to remove
+	removedHops    []directory.Addr    // addresses of the next hops to remove
 	removedKeys    []string            // normalized addresses that will no longer exist; set by checkAddresses
 	problems       []api.ObjectProblem // recorded by fail
 	status         int                 // api.Problem.Status of the first problem
@@ -259,7 +259,7 @@ func (d *draft) addNextHops(hops []api.NextHop) {
 		if invalid == nil && x.MaxConnections != old.MaxConnections { // members that joined since mustn't block other changes
 			invalid = view.CheckConnectionLimit(d.view, x)
 		}
-		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address, From: old.Settings(), To: x.Settings()}
+		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address.String(), From: old.Settings(), To: x.Settings()}
 		item = d.checkChange(item, ok, invalid, noDatabase)
 
 		d.AddItems(item)

@@ -27,9 +27,9 @@ func formatDomain(d api.Domain) string {
 		s += " listed-only"
 	}
 	s += phrase.Prefix(" delimiters=", d.Delimiters)
-	s += phrase.Prefix(" database=", d.Database) + phrase.Prefix(" next-hop=", d.NextHop)
+	s += phrase.Prefix(" database=", d.Database) + phrase.Prefix(" next-hop=", d.NextHop.String())
 	for _, r := range d.SenderRoutes {
-		s += " sender-route=" + r.Sender + "=" + r.NextHop
+		s += " sender-route=" + r.Sender + "=" + r.NextHop.String()
 	}
 	return s
 }

@@ -29,17 +29,23 @@ func (d *draft) removeNextHops(doc api.Document) {
 	hops := d.plannedHops(doc)
 	if !d.opts.KeepNeededNextHops { // otherwise a next hop may be kept, and then still needs its fallback
 		for _, n := range removals {
-			delete(hops, directory.NextHopKey(n.Name))
+			delete(hops, directory.Addr(n.Name).Key())
 		}
 	}
 
+	lookup := func(key directory.Addr) (api.NextHop, bool) {
+		h, ok := hops[key]
+		return h, ok
+	}
+
 	for _, n := range removals {
-		old, ok := d.view.NextHop(n.Name)
-		isUsed := slices.ContainsFunc(routes, func(route string) bool { return usesSettings(route, old.Key(), hops) })
-		queued := fsm.NextHopWarnings(d.view.Tables, []string{n.Name})
+		addr := directory.Addr(n.Name)
+		old, ok := d.view.NextHop(addr)
+		isUsed := slices.ContainsFunc(routes, func(route directory.Addr) bool { return directory.UsesSettings(route, old.Key(), lookup) })
+		queued := fsm.NextHopWarnings(d.view.Tables, []directory.Addr{addr})
 		switch {
 		case !ok:
-			d.fail(n.Kind, n.Name, api.NotFoundf("next-hop %q not found", n.Name))
+			d.fail(n.Kind, addr.String(), api.NotFoundf("next-hop %q not found", addr))
 		case d.opts.KeepNeededNextHops && isUsed && canReset(old) && len(queued) > 0:
 			// The settings may be the reason for the queued mail that prevents their removal.
 			d.addNextHops([]api.NextHop{{Address: old.Address}})
@@ -58,27 +64,27 @@ func (d *draft) removeNextHops(doc api.Document) {
 			d.requireForce(n.Kind, "" /* name */, "%s", queued[0])
 		}
 		d.AddItems(api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: old.Settings()})
-		d.removedHops = append(d.removedHops, n.Name)
+		d.removedHops = append(d.removedHops, addr)
 	}
 }
 
 // plannedHops returns the next hops by key, as they'll be once doc is written.
 // It omits those that are already planned to be removed.
-func (d *draft) plannedHops(doc api.Document) map[string]api.NextHop {
+func (d *draft) plannedHops(doc api.Document) map[directory.Addr]api.NextHop {
 	hops := indexBy(append(slices.Collect(d.view.NextHops()), doc.NextHops...), api.NextHop.Key)
 	for _, address := range d.removedHops {
-		delete(hops, directory.NextHopKey(address))
+		delete(hops, address.Key())
 	}
 	return hops
 }
 
 // plannedRoutes returns the addresses that new mail can be routed to after the
 // change, not counting fallbacks. Each key names the setting with that address.
-func (d *draft) plannedRoutes(doc api.Document) map[string]string {
+func (d *draft) plannedRoutes(doc api.Document) map[string]directory.Addr {
 	const parameter = "notification-next-hop"
-	routes := map[string]string{parameter: d.view.Params().NotificationNextHop}
+	routes := map[string]directory.Addr{parameter: d.view.Params().NotificationNextHop}
 	if hop, isSet := doc.Parameters[parameter]; isSet || slices.Contains(d.opts.Remove.parameters, parameter) {
-		routes[parameter] = hop
+		routes[parameter] = directory.Addr(hop)
 	}
 
 	domainAfter := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
@@ -107,27 +113,11 @@ func (d *draft) plannedRoutes(doc api.Document) map[string]string {
 	return routes
 }
 
-// usesSettings reports whether mail that's routed to an address may need the
-// next hop with the given key. hops holds the other next hops, by key.
-func usesSettings(address, key string, hops map[string]api.NextHop) bool {
-	const anyMX = directory.MX + ":"
-	route := directory.NextHopKey(address)
-	hop, hasSettings := hops[route]
-	switch {
-	case route == anyMX:
-		return strings.HasPrefix(key, anyMX)
-	case key == anyMX:
-		return strings.HasPrefix(route, anyMX) && !hasSettings
-	}
-	return route == key || directory.NextHopKey(hop.Fallback) == key
-}
-
 // canReset reports whether it's safe to replace h with the defaults. Mail held
 // by RetryRejected would bounce, and an entry for an MX domain would hide the
 // settings that all MX domains share.
 func canReset(h api.NextHop) bool {
-	domain, isMX := strings.CutPrefix(h.Key(), directory.MX+":")
-	return !protectsMail(h) && !h.RetryRejected && (!isMX || domain == "")
+	return !protectsMail(h) && !h.RetryRejected && (!h.Address.IsMX() || h.Address == directory.AnyMX)
 }
 
 // protectsMail reports whether h has a login, or settings that call for TLS.

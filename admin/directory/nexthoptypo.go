@@ -2,8 +2,6 @@ package directory
 
 import (
 	"maps"
-	"net"
-	"net/url"
 	"slices"
 	"strings"
 
@@ -26,10 +24,10 @@ func (d *draft) guardRoutes(doc api.Document) {
 	oldHops, hops := stored.plannedHops(api.Document{}), d.plannedHops(doc)
 	oldRoutes := withFallbacks(stored.plannedRoutes(api.Document{}), oldHops)
 	routes := withFallbacks(d.plannedRoutes(doc), hops)
-	inUse := indexBy(slices.Collect(maps.Values(oldRoutes)), directory.NextHopKey)
+	inUse := indexBy(slices.Collect(maps.Values(oldRoutes)), directory.Addr.Key)
 
 	for _, name := range slices.Sorted(maps.Keys(routes)) {
-		key, oldKey := directory.NextHopKey(routes[name]), directory.NextHopKey(oldRoutes[name])
+		key, oldKey := routes[name].Key(), oldRoutes[name].Key()
 		if _, hasEntry := hops[key]; hasEntry || key == oldKey {
 			continue
 		}
@@ -41,7 +39,7 @@ func (d *draft) guardRoutes(doc api.Document) {
 			similar, isTypo = findSimilarHop(key, hops)
 		}
 		if isTypo {
-			addEntry := phrase.ShellCommand("mailraft directory next-hop add", routes[name])
+			addEntry := phrase.ShellCommand("mailraft directory next-hop add", routes[name].String())
 			d.requireForce(ops.NextHop, "" /* name */, "%s would use %s, which has no next hop entry, without the settings of %s (%s); "+
 				"correct the address or, if it's another service, add the address to next_hops or run: %s",
 				name, routes[name], similar.Address, similar.Settings(), addEntry)
@@ -60,15 +58,15 @@ func (d *draft) checkRoutes(doc api.Document) error {
 }
 
 // withFallbacks adds the fallbacks of hops to routes, and returns routes.
-func withFallbacks(routes map[string]string, hops map[string]api.NextHop) map[string]string {
+func withFallbacks(routes map[string]directory.Addr, hops map[directory.Addr]api.NextHop) map[string]directory.Addr {
 	for key, h := range hops {
-		routes["the fallback of "+key] = h.Fallback
+		routes["the fallback of "+string(key)] = h.Fallback
 	}
 	return routes
 }
 
 // findSimilarHop returns a next hop whose settings were probably meant for key.
-func findSimilarHop(key string, hops map[string]api.NextHop) (api.NextHop, bool) {
+func findSimilarHop(key directory.Addr, hops map[directory.Addr]api.NextHop) (api.NextHop, bool) {
 	for _, other := range slices.Sorted(maps.Keys(hops)) {
 		if losesSettings(key, hops[other], false /* isReplacing */) {
 			return hops[other], true
@@ -81,20 +79,17 @@ func findSimilarHop(key string, hops map[string]api.NextHop) (api.NextHop, bool)
 // h's server without its login or TLS settings. isReplacing means that the
 // route used h until now. Otherwise, loopback ports count as separate servers,
 // since unrelated filters and tunnels often listen there.
-func losesSettings(key string, h api.NextHop, isReplacing bool) bool {
-	a, errA := url.Parse(key)
-	b, errB := url.Parse(h.Key())
-	if errA != nil || errB != nil || a.Host == "" || serverOf(a) != serverOf(b) {
+func losesSettings(key directory.Addr, h api.NextHop, isReplacing bool) bool {
+	if key.Hostname() == "" || serverOf(key) != serverOf(h.Key()) {
 		return false
 	}
-	isLoopback := a.Hostname() == "localhost" || net.ParseIP(a.Hostname()).IsLoopback()
-	if isLoopback && a.Port() != b.Port() && !isReplacing {
+	if key.IsLoopback() && key.Port() != h.Address.Port() && !isReplacing {
 		return false
 	}
 	return h.Credential != "" || h.CA != "" || h.TLSName != "" || h.Policy() > api.NextHop{Address: key}.Policy()
 }
 
-// serverOf returns u's protocol and host, ignoring implicit TLS and a final dot.
-func serverOf(u *url.URL) string {
-	return strings.TrimSuffix(u.Scheme, "s") + "://" + strings.TrimSuffix(u.Hostname(), ".")
+// serverOf returns a's protocol and host, ignoring implicit TLS and a final dot.
+func serverOf(a directory.Addr) string {
+	return strings.TrimSuffix(a.Scheme(), "s") + "://" + strings.TrimSuffix(a.Hostname(), ".")
 }

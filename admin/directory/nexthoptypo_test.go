@@ -8,7 +8,7 @@ import (
 )
 
 func TestLosesSettings(t *testing.T) {
-	login := func(address string) api.NextHop { return api.NextHop{Address: address, Credential: "out"} }
+	login := func(address directory.Addr) api.NextHop { return api.NextHop{Address: address, Credential: "out"} }
 	verified := api.NextHop{Address: "smtp://out:587", TLS: directory.TLSVerified}
 	for _, c := range []struct {
 		key               string
@@ -32,7 +32,7 @@ func TestLosesSettings(t *testing.T) {
 		{key: "mx:a.test", hop: api.NextHop{Address: "mx:", TLS: directory.TLSVerified}},
 		{key: "", hop: login("smtp://out:587"), isReplacing: true},
 	} {
-		if got := losesSettings(c.key, c.hop, c.isReplacing); got != c.want {
+		if got := losesSettings(directory.Addr(c.key), c.hop, c.isReplacing); got != c.want {
 			t.Errorf("%q compared with %+v: got %t, want %t", c.key, c.hop, got, c.want)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"mailraft/admin/planning"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 )
 
@@ -35,9 +36,9 @@ type Cluster struct {
 // Verifier asks mailbox servers about recipients.
 type Verifier interface {
 	// Check returns a problem if server can't verify the recipients in d.
-	Check(server string, d api.Domain) *api.Problem
+	Check(server directory.Addr, d api.Domain) *api.Problem
 	// IsUnknown reports whether server clearly says that address doesn't exist.
-	IsUnknown(server, address string) bool
+	IsUnknown(server directory.Addr, address string) bool
 }
 
 // Options selects the policy for a change. The zero value has the strictest guards.

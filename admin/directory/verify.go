@@ -28,7 +28,7 @@ type verifyCheck struct {
 
 // plannedDatabase returns the named database as it will be after the change,
 // along with the address of its active copy, or "" if it has none.
-func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server string, exists bool) {
+func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server directory.Addr, exists bool) {
 	if d, exists = c.databases[strings.ToLower(name)]; !exists {
 		d, exists = c.view.Database(name)
 	}
@@ -60,7 +60,7 @@ func (c *verifyCheck) checkDomain(d api.Domain) *api.Problem {
 
 // probeServer returns a problem unless server can verify recipients in d. An
 // empty server, as for a database with no active copy, fails the probe.
-func (c *verifyCheck) probeServer(server string, d api.Domain) *api.Problem {
+func (c *verifyCheck) probeServer(server directory.Addr, d api.Domain) *api.Problem {
 	if d.Name == directory.DefaultRoute { // the catch-all for unlisted domains is never verified, even if its database is
 		return nil
 	}

@@ -1,10 +1,9 @@
 package status
 
 import (
+	"cmp"
 	"fmt"
-	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -213,7 +212,7 @@ func (e *evaluator) reportUnconfirmedCopy(d *api.Database, c api.DatabaseCopy) {
 		key:      key,
 		text:     fmt.Sprintf("%s; no majority has found it healthy for %s", key, e.formatAge(c.Health.LastHealthy)),
 		headline: fmt.Sprintf("Not all members can reach copy %s on %s, so %s %s.", c.Name, hostOrMaildir(c), d.Name, effect),
-		fixes: []fix{e.eachProcess().advise("Find the members that cannot reach "+c.Addr+" in their logs", showLog("-g responding")).
+		fixes: []fix{e.eachProcess().advise("Find the members that cannot reach "+c.Addr.String()+" in their logs", showLog("-g responding")).
 			withEffect("A firewall rule may be blocking them.")},
 	})
 }
@@ -327,15 +326,11 @@ func (e *evaluator) evaluateActivation(d *api.Database) {
 
 // hostOrMaildir returns c's hostname, or its directory if it's a Maildir copy.
 func hostOrMaildir(c api.DatabaseCopy) string {
-	if u, err := url.Parse(c.Addr); err == nil && u.Hostname() != "" {
-		return u.Hostname()
+	if c.Addr.IsMaildir() {
+		return c.Addr.Target()
 	}
-	return strings.TrimPrefix(c.Addr, maildirScheme)
+	return cmp.Or(c.Addr.Hostname(), c.Addr.String())
 }
-
-// maildirScheme is the address prefix for a copy that members write to
-// directly, as a directory.
-const maildirScheme = "maildir:"
 
 // adviseRepairingCopy returns the fix for a failed copy. effect describes what
 // will happen once it's working again. It's ignored for a copy that responds
@@ -346,10 +341,10 @@ func adviseRepairingCopy(c api.DatabaseCopy, effect string) []fix {
 		a := adviseInspectingStorage(c)
 		a.Effect += " The copy is considered failed until it stores a test message."
 		return []fix{a}
-	case strings.HasPrefix(c.Addr, maildirScheme):
+	case c.Addr.IsMaildir():
 		return []fix{advise("Check that the disk for copy "+c.Name+" is mounted", "df -h", hostOrMaildir(c)).
 			withEffect(effect)}
-	case strings.HasPrefix(c.Addr, "smtp"):
+	case c.Addr.IsSMTP():
 		return []fix{advise("Check that the SMTP server for copy "+c.Name+" is listening", "ss -ltnp").
 			on(hostOrMaildir(c)).withEffect(effect)}
 	}

@@ -44,7 +44,7 @@ func (q *queueScan) addToStuckDSNs(m *tables.Message) {
 	// There are none if that's unset. Ignore recipient-specific replies, such
 	// as "mailbox full", which don't indicate a problem with the next hop.
 	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
-		isQueuedForHop := r.State == tables.Pending && r.Destination() == mail.QueueRelay.Key(q.dsnHop)
+		isQueuedForHop := r.State == tables.Pending && r.Destination() == q.dsnHop.Queue()
 		isDeferred := r.Reply != nil && !isRecipientSpecific(r.Reply)
 		return isQueuedForHop && isDeferred
 	})
@@ -68,12 +68,12 @@ func isRecipientSpecific(r *mail.Reply) bool { return slices.Contains(recipientC
 // hasStuckDSNs reports whether queue is the notification-next-hop queue and has
 // stuck DSNs, in which case evaluateDSNs already covers it.
 func (e *evaluator) hasStuckDSNs(queue mail.QueueKey) bool {
-	return e.stuckDSNs.count > 0 && queue == mail.QueueRelay.Key(e.NotificationNextHop)
+	return e.stuckDSNs.count > 0 && queue == e.NotificationNextHop.Queue()
 }
 
 // evaluateDSNs adds a problem if notification-next-hop is deferring DSNs or is unreachable.
 func (e *evaluator) evaluateDSNs() {
-	n, hop := e.stuckDSNs, e.NotificationNextHop
+	n, hop := e.stuckDSNs, e.NotificationNextHop.String()
 	if n.count == 0 {
 		return
 	}

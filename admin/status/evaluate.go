@@ -10,6 +10,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 )
@@ -46,7 +47,7 @@ type problem struct {
 	// delivery with one answer that covers the databases of all problems.
 	stoppedDatabases []string
 	stoppedSince     mail.Time
-	stoppedHop       string // like stoppedDatabases, for a next hop; see setStoppedRelayAnswers
+	stoppedHop       directory.Addr // like stoppedDatabases, for a next hop; see setStoppedRelayAnswers
 }
 
 // health returns the cluster's health if p were its only problem. Higher values

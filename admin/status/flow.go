@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
-	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -112,7 +112,7 @@ func evaluateOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.F
 	case f.State == api.FlowDown || f.State == api.FlowSlow: // reported by the members
 		return f.State, f.Note
 	case d == nil && f.Rate == 0 && f.Waiting > 0:
-		if stalls := v.Stalls(v.HopRecord(view.NextHopKey(f.Queue))); len(stalls) > 0 {
+		if stalls := v.Stalls(v.HopRecord(directory.HopOf(f.Queue).Key())); len(stalls) > 0 {
 			return api.FlowSlow, stalls[0].Reply.String()
 		}
 	case d != nil && f.Rate == 0:

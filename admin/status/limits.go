@@ -3,10 +3,10 @@ package status
 import (
 	"fmt"
 	"strconv"
-	"strings"
 
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -26,7 +26,7 @@ func findLimitedHops(v *tables.View, q *queueScan) (hops []limitedHop) {
 	for h := range v.NextHops() {
 		if h.IsLimited() {
 			hops = append(hops, limitedHop{
-				address:           h.Address,
+				address:           h.Address.String(),
 				tooFewConnections: view.CheckConnectionLimit(v, h),
 				minConnections:    view.MinConnections(v),
 				dueSince:          q.relayDueSince[h.Key()],
@@ -43,11 +43,11 @@ func (q *queueScan) addToRelayBacklog(settings *tables.Settings, m *tables.Messa
 	}
 	for r := range m.PendingRecipients() {
 		since := max(r.NextAttempt, m.Accepted, q.quorumSince)
-		isSmartHost := r.NextHop != "" && !strings.HasPrefix(r.NextHop, tables.AllMXDomains)
+		isSmartHost := r.NextHop != "" && !r.NextHop.IsMX()
 		if !isSmartHost || q.now.Sub(since) < maxOverdue || settings.IsSuspended(r.Destination()) {
 			continue
 		}
-		hop := view.NextHopKey(r.Destination())
+		hop := directory.HopOf(r.Destination()).Key()
 		if known, ok := q.relayDueSince[hop]; !ok || since < known {
 			q.relayDueSince[hop] = since
 		}

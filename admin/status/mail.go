@@ -9,6 +9,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 
@@ -177,8 +178,8 @@ func adviseForDestination(u api.UnusableDestination) []fix {
 	switch {
 	case u.Queue == "":
 		return []fix{inspectOutbound}
-	case u.LoginRejected && u.Queue.NextHop() != "":
-		return []fix{advise("Correct the credential, then test the login", "mailraft directory next-hop test", u.Queue.NextHop())}
+	case u.LoginRejected && directory.HopOf(u.Queue) != "":
+		return []fix{advise("Correct the credential, then test the login", "mailraft directory next-hop test", directory.HopOf(u.Queue).String())}
 	}
 	return []fix{inspectQueues}
 }
@@ -257,7 +258,7 @@ func (e *evaluator) evaluateMemberDelivery() {
 func (e *evaluator) evaluateBounceRuns() {
 	for _, m := range e.Members {
 		for _, run := range e.reports[m.ID].Bouncing {
-			if e.isRejectingAll(run.Database) {
+			if e.isRejectingAll(directory.Addr(run.Database)) {
 				continue
 			}
 			key := m.Name + ": all recent deliveries to " + run.Database + " have bounced"

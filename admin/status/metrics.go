@@ -232,7 +232,7 @@ func writeQueue(w metric.Writer, q *queueScan) {
 
 	for hop, h := range q.held {
 		w.Gauge("messages_held", "Messages kept queued after a next hop rejected them. Absent if there are none.",
-			float64(h.messages), "next_hop", hop)
+			float64(h.messages), "next_hop", hop.String())
 	}
 	w.Gauge("messages_without_shadow", "Active messages without a shadow server.", float64(q.total.NoShadow))
 	w.Gauge("messages_under_replicated", "Active messages that may be on too few members.", float64(q.total.UnderReplicated))

@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -109,8 +110,8 @@ type queueScan struct {
 	// The first three fields are inputs, read from the replicated state before
 	// the scan. now is the timestamp of the last applied log entry.
 	now         mail.Time
-	quorumSince mail.Time // when the last quorum outage ended, or zero once the state no longer records it
-	dsnHop      string    // the notification-next-hop parameter: the relay for all DSNs
+	quorumSince mail.Time      // when the last quorum outage ended, or zero once the state no longer records it
+	dsnHop      directory.Addr // the notification-next-hop parameter: the relay for all DSNs
 
 	// The remaining fields are the results.
 	total      api.QueueTotals
@@ -126,11 +127,11 @@ type queueScan struct {
 	// byDestination counts messages for the mail flow diagram, with all
 	// MX-routed domains combined.
 	byDestination              map[mail.QueueKey]int
-	stuckDSNs                  stuckDSNs            // DSNs that can't be sent; see dsn.go
-	stuckOnError, stuckOnQuota stuckMailboxes       // mailboxes with mail deferred for hours, due to an error or their quota
-	held                       map[string]*heldMail // see smarthost.go
-	relayDueSince              map[string]mail.Time // by directory.NextHopKey; see limits.go
-	longSuspended              int                  // messages that an administrator suspended more than maxSuspension ago
+	stuckDSNs                  stuckDSNs                    // DSNs that can't be sent; see dsn.go
+	stuckOnError, stuckOnQuota stuckMailboxes               // mailboxes with mail deferred for hours, due to an error or their quota
+	held                       map[directory.Addr]*heldMail // see smarthost.go
+	relayDueSince              map[directory.Addr]mail.Time // by key; see limits.go
+	longSuspended              int                          // messages that an administrator suspended more than maxSuspension ago
 }
 
 // queueLabels holds the metric labels for a queueSum.
@@ -153,8 +154,8 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 		byDatabase:    map[string]int{},
 		overdue:       map[string]int{},
 		byDestination: map[mail.QueueKey]int{},
-		held:          map[string]*heldMail{},
-		relayDueSince: map[string]mail.Time{},
+		held:          map[directory.Addr]*heldMail{},
+		relayDueSince: map[directory.Addr]mail.Time{},
 	}
 
 	q.addMessages(v, maxMessages)

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"mailraft/admin/view"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 
@@ -19,9 +19,9 @@ import (
 
 // relayFacts holds the replicated state that this file needs.
 type relayFacts struct {
-	routed     map[string]bool // the next hops that the directory sends mail to, by directory.NextHopKey
+	routed     map[directory.Addr]bool // the next hops that the directory sends mail to, by key
 	rejecting  []tables.RejectionRun
-	held       map[string]*heldMail // by directory.NextHopKey
+	held       map[directory.Addr]*heldMail // by key
 	unreturned *tables.Unreturned
 	// keepsUnreturned is set if that mail outlasts its hold time, which needs format 2.
 	keepsUnreturned bool
@@ -49,15 +49,15 @@ type heldMail struct {
 
 // addToHeld counts m once for each next hop that it's held for.
 func (q *queueScan) addToHeld(settings *tables.Settings, m *tables.Message) {
-	var counted []string
+	var counted []directory.Addr
 	for r := range m.PendingRecipients() {
 		queue := r.Destination()
-		if !r.Held || r.Reply == nil || queue.NextHop() == "" || slices.Contains(counted, r.NextHop) {
+		if !r.Held || r.Reply == nil || directory.HopOf(queue) == "" || slices.Contains(counted, r.NextHop) {
 			continue
 		}
 		counted = append(counted, r.NextHop)
 
-		hop := view.NextHopKey(queue)
+		hop := directory.HopOf(queue).Key()
 		if q.held[hop] == nil {
 			q.held[hop] = &heldMail{queue: queue}
 		}
@@ -90,15 +90,15 @@ func (e *evaluator) heldMailNotes() (notes []string) {
 }
 
 // isRejectingAll reports whether evaluateSmartHosts covers the next hop.
-func (e *evaluator) isRejectingAll(nextHop string) bool {
-	key := view.NextHopKey(mail.QueueRelay.Key(nextHop))
+func (e *evaluator) isRejectingAll(nextHop directory.Addr) bool {
+	key := nextHop.Key()
 	return slices.ContainsFunc(e.relay.rejecting, func(run tables.RejectionRun) bool { return run.NextHop == key })
 }
 
 // evaluateSmartHosts reports smart hosts that are rejecting all mail.
 func (e *evaluator) evaluateSmartHosts() {
 	for _, run := range e.relay.rejecting {
-		key := "smart host " + run.NextHop + " is rejecting all mail"
+		key := "smart host " + run.NextHop.String() + " is rejecting all mail"
 		p := problem{key: key, text: key + ": " + run.Reply.String(), stoppedHop: run.NextHop, stoppedSince: run.Since}
 		if h := e.relay.held[run.NextHop]; h != nil {
 			p.fixes = []fix{
@@ -143,7 +143,7 @@ func (e *evaluator) evaluateUnreturned() {
 // whose stoppedHop is one of the directory's routes.
 func (e *evaluator) setStoppedRelayAnswers() {
 	var affected []*problem
-	stopped := map[string]bool{}
+	stopped := map[directory.Addr]bool{}
 	for i := range e.problems {
 		p := &e.problems[i]
 		if e.relay.routed[p.stoppedHop] {
@@ -171,9 +171,9 @@ func (e *evaluator) relayRank(p problem) int {
 
 // nextHopOf returns the next hop for an api.UnusableDestination's queue, or ""
 // for a database.
-func nextHopOf(queue mail.QueueKey) string {
+func nextHopOf(queue mail.QueueKey) directory.Addr {
 	if queue == "" {
-		return tables.AllMXDomains
+		return directory.AnyMX
 	}
-	return view.NextHopKey(queue)
+	return directory.HopOf(queue).Key()
 }

@@ -11,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm"
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -32,7 +33,7 @@ func newRelayInFormat(t *testing.T, format uint64) *relay {
 }
 
 func (r *relay) routeTo(hop string) {
-	r.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{{Name: "*", Kind: api.Relay, NextHop: hop}}})
+	r.Must(command.KindDirectory, command.Directory{Domains: []api.Domain{{Name: "*", Kind: api.Relay, NextHop: directory.Addr(hop)}}})
 }
 
 func (r *relay) submission(from string) *mail.Submission {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -19,7 +20,7 @@ var inspectOutbound = advise("See each domain's last error", listQueues).
 // stalledHop is a stall that has lasted long enough to report.
 type stalledHop struct {
 	tables.Stall
-	nextHop string
+	nextHop directory.Addr
 }
 
 func findStalledHops(v *tables.View, now mail.Time) (hops []stalledHop) {
@@ -27,7 +28,7 @@ func findStalledHops(v *tables.View, now mail.Time) (hops []stalledHop) {
 		for _, s := range v.Stalls(h) {
 			limit := maxUnusable
 			switch {
-			case h.NextHop == tables.AllMXDomains:
+			case h.NextHop == directory.AnyMX:
 				limit = stuckAge
 			case s.Member != nil:
 				limit = maxBriefOutage
@@ -58,7 +59,7 @@ func (e *evaluator) evaluateStalls() {
 		}
 		if s.Member != nil {
 			key = fmt.Sprintf("%s: %s is not accepting mail from this member, although it does from others", s.Member.Name, name)
-			if e.hasProblem(unusableKey(s.Member.Name, mail.QueueRelay.Key(s.nextHop))) {
+			if e.hasProblem(unusableKey(s.Member.Name, s.nextHop.Queue())) {
 				continue
 			}
 			p = problem{fixes: p.fixes, delivery: answerPartly("not all", s.Since, sentence(key))}
@@ -72,16 +73,16 @@ func (e *evaluator) hasProblem(key string) bool {
 	return slices.ContainsFunc(e.problems, func(p problem) bool { return p.key == key })
 }
 
-func describeHop(nextHop string) string {
-	if nextHop == tables.AllMXDomains {
+func describeHop(nextHop directory.Addr) string {
+	if nextHop == directory.AnyMX {
 		return "other domains"
 	}
-	return nextHop
+	return nextHop.String()
 }
 
-func adviseForHop(nextHop string) []fix {
-	if nextHop == tables.AllMXDomains {
+func adviseForHop(nextHop directory.Addr) []fix {
+	if nextHop == directory.AnyMX {
 		return []fix{inspectOutbound}
 	}
-	return []fix{inspectQueues, advise("Once you have fixed the cause, retry delivery", "mailraft queue retry", nextHop)}
+	return []fix{inspectQueues, advise("Once you have fixed the cause, retry delivery", "mailraft queue retry", nextHop.String())}
 }

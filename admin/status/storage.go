@@ -2,7 +2,6 @@ package status
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -124,7 +123,7 @@ func adviseInspectingStorage(c api.DatabaseCopy) fix {
 
 	// A Maildir copy has no server, because the members write to it directly.
 	// For such a copy, hostOrMaildir returns the directory.
-	if strings.HasPrefix(c.Addr, maildirScheme) {
+	if c.Addr.IsMaildir() {
 		a.Label = "Check that the members can write to copy " + c.Name
 		a.Host = anyHost
 		a.Command = phrase.ShellCommand("ls -l", hostOrMaildir(c))

@@ -3,7 +3,6 @@ package view
 import (
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -94,7 +93,7 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 	switch active := d.ActiveCopy(); {
 	case active == nil || len(d.Copies) == 1:
 		return ""
-	case strings.HasPrefix(active.Addr, "maildir:"): // a Maildir has no host that could fail
+	case active.Addr.IsMaildir(): // a Maildir has no host that could fail
 		return ""
 	case failover.FindHostMember(v.Tables, d, *active) == nil:
 		return "no member is known to run on the active copy's host"
@@ -191,7 +190,7 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 // Maildir copies, which detect duplicates, and for copies that can be checked
 // over IMAP.
 func ResubmitsAll(v *tables.View, d tables.Database, c tables.Copy) bool {
-	skipsDuplicates := c.IMAP != "" || strings.HasPrefix(c.Addr, "maildir:")
+	skipsDuplicates := c.IMAP != "" || c.Addr.IsMaildir()
 	if c.Name == d.Active || c.Live || skipsDuplicates {
 		return false
 	}

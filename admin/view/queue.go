@@ -31,7 +31,7 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	switch {
 	case key == mail.EveryQueue, key == mail.UnroutedQueue, key == mail.FailQueue, key.Kind() == mail.QueueRelay:
 		return key, nil
-	case strings.Contains(name, "://"), strings.HasPrefix(name, directory.MX+":"):
+	case strings.Contains(name, "://"), directory.Addr(name).IsMX():
 		return mail.QueueRelay.Key(name), nil
 	case !strings.Contains(name, "/"):
 		key = mail.QueueDatabase.Key(name)
@@ -60,18 +60,13 @@ func CheckConnectionLimit(v *tables.View, h directory.NextHop) error {
 	return fmt.Errorf("connections-max is %d, but each of the %d members needs a connection", h.MaxConnections, members)
 }
 
-// NextHopKey returns the normalized address of a queue's next hop, or "" if it
-// has none.
-func NextHopKey(queue mail.QueueKey) string { return directory.NextHopKey(queue.NextHop()) }
-
 // FlowQueue returns the name under which a queue appears in the mail flow
 // diagram. The queues for domains that are routed by MX lookup all share one
 // name, because there may be thousands of them. ok is false for a queue that
 // has no destination server, such as mail.FailQueue.
 func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
-	const byMX = directory.MX + ":"
-	if strings.HasPrefix(queue.NextHop(), byMX) {
-		return mail.QueueRelay.Key(byMX), true
+	if directory.HopOf(queue).IsMX() {
+		return directory.Addr(directory.AnyMX).Queue(), true
 	}
 	return queue, queue.Kind() != ""
 }

@@ -102,9 +102,9 @@ func (b *testBoundary) listen(path string) (func(), error) {
 }
 
 // testLogins simulates a login test, in which m2 has the wrong password for out.test.
-func testLogins(_ context.Context, addr string) []api.LoginResult {
+func testLogins(_ context.Context, addr directory.Addr) []api.LoginResult {
 	results := []api.LoginResult{{Member: "m1", Session: "logged in as relay"}, {Member: "m2", Session: "logged in as relay"}}
-	if strings.EqualFold(addr, "smtp://out.test") {
+	if strings.EqualFold(string(addr), "smtp://out.test") {
 		results[1] = api.LoginResult{Member: "m2", Error: "535 5.7.8 wrong password"}
 	}
 	return results
@@ -276,15 +276,15 @@ func (b *testBoundary) Reports(context.Context) api.Reports {
 }
 
 // Check reports that the servers for accepts-all.test accept every recipient.
-func (b *testBoundary) Check(_ context.Context, server, _ string) error {
-	if strings.Contains(server, "accepts-all.test") {
+func (b *testBoundary) Check(_ context.Context, server directory.Addr, _ string) error {
+	if strings.Contains(string(server), "accepts-all.test") {
 		return fmt.Errorf("cannot verify recipients with %s: it accepts every address", server)
 	}
 	return nil
 }
 
 // IsUnknown returns true because the scripts' mailbox servers have no postmaster.
-func (b *testBoundary) IsUnknown(context.Context, string, string) bool { return true }
+func (b *testBoundary) IsUnknown(context.Context, directory.Addr, string) bool { return true }
 
 // LastReply returns an empty reply because no mail has arrived.
 func (b *testBoundary) LastReply(mail.Address) (string, mail.Time) { return "", 0 }

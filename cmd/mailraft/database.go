@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/phrase"
@@ -81,7 +82,7 @@ func copyFlags(specific ...cli.Flag) []cli.Flag {
 // fields unchanged. Only "copy set" has --address, but a flag that the command
 // doesn't define just counts as unset.
 func applyCopyFlags(s *session, c *api.Copy) (err error) {
-	setFromFlag(s, "address", &c.Addr)
+	setFromFlag(s, "address", (*string)(&c.Addr))
 	setFromFlag(s, "imap", &c.IMAP)
 	setFromFlag(s, "site", &c.Site)
 	setFromFlag(s, "preference", &c.Preference)
@@ -129,7 +130,7 @@ func parseCopy(s *session, text string) (api.Copy, error) {
 	if name == "" || addr == "" {
 		return api.Copy{}, usageError("copy %q: expected NAME=ADDRESS, such as a=lmtp://host:24", text)
 	}
-	c := api.Copy{Name: name, Addr: addr}
+	c := api.Copy{Name: name, Addr: directory.Addr(addr)}
 	err := applyCopyFlags(s, &c)
 	return c, err
 }
@@ -240,7 +241,7 @@ var databaseListing = listing[api.Database]{
 	row: func(now mail.Time, d api.Database) cells {
 		var copies []string
 		for _, c := range d.Copies {
-			copies = append(copies, c.Name+"="+c.Addr)
+			copies = append(copies, c.Name+"="+c.Addr.String())
 		}
 		since := formatAge(now, d.Since)
 		return cells{d.Name, orDash(d.Active), d.Activation, since, healthText(d), strings.Join(copies, " ")}

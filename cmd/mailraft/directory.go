@@ -182,7 +182,7 @@ func domainKind() objectKind[api.Domain] {
 			// domain, so each clears the settings that only apply to the other
 			// kind.
 			if s.IsSet("next-hop") {
-				d.Kind, d.NextHop = api.Relay, s.String("next-hop")
+				d.Kind, d.NextHop = api.Relay, directory.Addr(s.String("next-hop"))
 				d.Database, d.AnyMailbox = "", false
 			}
 			if s.IsSet("database") {
@@ -224,9 +224,9 @@ func domainKind() objectKind[api.Domain] {
 				if d.Verify {
 					recipients = "verified"
 				}
-				hops := orDash(d.NextHop)
+				hops := orDash(d.NextHop.String())
 				for _, r := range d.SenderRoutes {
-					hops += ", " + r.Sender + "=" + r.NextHop
+					hops += ", " + r.Sender + "=" + r.NextHop.String()
 				}
 				return cells{d.Name, d.Kind, orDash(d.Database), recipients, hops}
 			},
@@ -242,7 +242,7 @@ func editSenderRoutes(d *api.Domain, values []string) error {
 		if !ok {
 			return usageError("--sender-route: %q is not SENDER=URL, such as @news.example.org=smtp://smarthost:587#news", value)
 		}
-		route := api.SenderRoute{Sender: directory.SenderKey(sender), NextHop: nextHop}
+		route := api.SenderRoute{Sender: directory.SenderKey(sender), NextHop: directory.Addr(nextHop)}
 
 		d.SenderRoutes = slices.DeleteFunc(d.SenderRoutes, func(r api.SenderRoute) bool { return r.Sender == route.Sender })
 		if route.NextHop != "" {
@@ -360,7 +360,7 @@ func resolveAddresses(s *session) error {
 		id:     func(r api.Resolution) any { return r.Address },
 		row: func(now mail.Time, r api.Resolution) cells {
 			// A recipient has either a database or a next hop, never both.
-			where := orDash(r.Database + r.NextHop)
+			where := orDash(r.Database + r.NextHop.String())
 			if r.Reply != nil {
 				where = r.Reply.String()
 			}

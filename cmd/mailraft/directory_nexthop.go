@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -90,7 +91,7 @@ func nextHopKind() objectKind[api.NextHop] {
 // contents of the --ca file rather than its name, so the members don't need
 // their own copies.
 func putNextHop(s *session, req *api.DirectoryRequest, h api.NextHop) error {
-	h.Address = cmp.Or(h.Address, s.argument)
+	h.Address = cmp.Or(h.Address, directory.Addr(s.argument))
 
 	if s.IsSet("tls") {
 		// Zero means the default policy, which depends on the URL's scheme and
@@ -125,7 +126,7 @@ func putNextHop(s *session, req *api.DirectoryRequest, h api.NextHop) error {
 	setFromFlag(s, "rate", &h.Rate)
 	setFromFlag(s, "connections-max", &h.MaxConnections)
 	setFromFlag(s, "retry-rejected", &h.RetryRejected)
-	setFromFlag(s, "fallback", &h.Fallback)
+	setFromFlag(s, "fallback", (*string)(&h.Fallback))
 
 	req.NextHops = []api.NextHop{h}
 	return nil

@@ -25,7 +25,7 @@ const checkTimeout = 15 * time.Second
 // Check tests whether server can verify recipients in domain, by querying a
 // made-up address. It returns nil if the server rejects the address as unknown.
 // Otherwise it returns an error that explains the problem to an administrator.
-func (v *Verifier) Check(ctx context.Context, server, domain string) error {
+func (v *Verifier) Check(ctx context.Context, server directory.Addr, domain string) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	fake := randomRecipient(domain)
@@ -48,13 +48,13 @@ func (v *Verifier) Check(ctx context.Context, server, domain string) error {
 
 // IsUnknown reports whether server rejects address as nonexistent, bypassing
 // the cache. It returns false if the result is inconclusive.
-func (v *Verifier) IsUnknown(ctx context.Context, server, address string) bool {
+func (v *Verifier) IsUnknown(ctx context.Context, server directory.Addr, address string) bool {
 	_, res, _ := v.probe(ctx, server, address)
 	return res == missing
 }
 
 // probe is like queryOnce, but gives up after checkTimeout.
-func (v *Verifier) probe(ctx context.Context, server, address string) (mail.Reply, result, error) {
+func (v *Verifier) probe(ctx context.Context, server directory.Addr, address string) (mail.Reply, result, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	return v.queryOnce(ctx, server, address)
@@ -97,9 +97,9 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 	// rejections, and would never be shared if we interrupted it each time.
 	deadline := time.Now().Add(checkTimeout)
 
-	domainResults := map[string]result{} // result for a made-up recipient, by server and domain
-	skipServer := map[string]bool{}      // servers that failed, so we don't query them again
-	settled := map[string]bool{}         // see checkSubaddress
+	domainResults := map[string]result{}    // result for a made-up recipient, by server and domain
+	skipServer := map[directory.Addr]bool{} // servers that failed, so we don't query them again
+	settled := map[string]bool{}            // see checkSubaddress
 	for _, c := range candidates {
 		a, err := mail.ParseAddress(c.Address)
 		if err != nil {
@@ -126,7 +126,7 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 			continue
 		}
 
-		key := r.Server + " " + directory.DomainKey(a.Domain)
+		key := string(r.Server) + " " + directory.DomainKey(a.Domain)
 		if _, checked := domainResults[key]; !checked {
 			domainResults[key], err = v.checkDomain(&r, a.Domain)
 			skipServer[r.Server] = err != nil
@@ -160,7 +160,7 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 // settled saves queries within a batch. It holds the made-up subaddresses that
 // have been returned, and the characters that aren't delimiters in a domain,
 // such as the dot in ".example.org".
-func (v *Verifier) checkSubaddress(server string, a mail.Address, settled map[string]bool) (mail.Address, bool, error) {
+func (v *Verifier) checkSubaddress(server directory.Addr, a mail.Address, settled map[string]bool) (mail.Address, bool, error) {
 	for delimiter, madeUp := range madeUpSubaddresses(a) {
 		domainKey := string(delimiter) + directory.DomainKey(a.Domain)
 		if settled[directory.Key(madeUp)] {
@@ -206,7 +206,7 @@ func (v *Verifier) checkDomain(r *Recipient, domain string) (result, error) {
 
 // queryOnce sends a single callout, bypassing the cache and the concurrency
 // limit. The reply is zero if the server didn't reply to RCPT.
-func (v *Verifier) queryOnce(ctx context.Context, server, address string) (mail.Reply, result, error) {
+func (v *Verifier) queryOnce(ctx context.Context, server directory.Addr, address string) (mail.Reply, result, error) {
 	r, err := v.SendRcpt(ctx, server, address)
 	if err != nil {
 		return mail.Reply{}, inconclusive, err

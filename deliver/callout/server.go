@@ -203,19 +203,19 @@ func (v *Verifier) Problems() (list []mail.MemberProblem) {
 	for _, addr := range slices.Sorted(maps.Keys(v.servers)) {
 		s := v.servers[addr]
 		if domains := s.describeDomains(exists); domains != "" {
-			list = append(list, mail.Problemf("accepts-every-address", addr, "the server for %s (%s) accepts every address in %s, "+
+			list = append(list, mail.Problemf("accepts-every-address", addr.String(), "the server for %s (%s) accepts every address in %s, "+
 				"so mail to nonexistent users causes bounces; configure it to reject unknown recipients at RCPT",
 				s.destination, addr, domains))
 		}
 
 		persistent := !s.inconclusiveSince.IsZero() && s.lastInconclusive.Sub(s.inconclusiveSince) >= problemThreshold
 		if domains := s.describeDomains(missing); domains != "" {
-			list = append(list, mail.Problemf("rejects-known-recipients", addr,
+			list = append(list, mail.Problemf("rejects-known-recipients", addr.String(),
 				"the server for %s (%s) is rejecting previously accepted recipients in %s, "+
 					"so their mail is deferred; check its user database",
 				s.destination, addr, domains))
 		} else if persistent && time.Since(s.lastInconclusive) < existsTTL {
-			list = append(list, mail.Problemf("inconclusive-verification", addr,
+			list = append(list, mail.Problemf("inconclusive-verification", addr.String(),
 				"recipient verification with the server for %s (%s) has been inconclusive for %s, "+
 					"so mail for new recipients is deferred: %s",
 				s.destination, addr, mail.FormatDuration(time.Since(s.inconclusiveSince).Truncate(time.Second)), s.problem))

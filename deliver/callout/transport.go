@@ -101,7 +101,7 @@ func newRecipient(a *deliver.Attempt, i int) Recipient {
 	return Recipient{
 		Address:        a.Recipients[i].Address,
 		Server:         to.Addr,
-		Destination:    cmp.Or(to.Database, to.Addr),
+		Destination:    cmp.Or(to.Database, to.Addr.String()),
 		MustVerify:     to.Database != "",
 		firstRejection: firstRejectionTime(a.Recipients[i].RejectionDoubt),
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -111,7 +112,7 @@ func TestRejectedMailIsDeferredWhileServerHasLostItsUsers(t *testing.T) {
 				(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(to, "bob@listed.example"))
 			}, "new@listed.example"},
 		} {
-			t.Run(to.Addr+" "+name, func(t *testing.T) {
+			t.Run(to.Addr.String()+" "+name, func(t *testing.T) {
 				run(t, func(t *testing.T, s *site, v *Verifier) {
 					c.accept(t, v)
 					s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
@@ -151,7 +152,7 @@ func TestRejectedMailIsDeferredIfServerDoesNotRespond(t *testing.T) {
 // Callouts use the null reverse-path, which many smart hosts reject.
 func TestNextHopNeedNotSupportCallouts(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		v.SendRcpt = func(context.Context, string, string) (r mail.Reply, err error) {
+		v.SendRcpt = func(context.Context, directory.Addr, string) (r mail.Reply, err error) {
 			return r, errors.New("refuses MAIL FROM:<>")
 		}
 		a := newAttempt(toNextHop, "x@far.example")

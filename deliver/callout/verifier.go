@@ -43,7 +43,7 @@ import (
 type Config struct {
 	// SendRcpt performs a callout and returns the server's reply to RCPT. It
 	// returns an error if there was no such reply.
-	SendRcpt func(ctx context.Context, server, recipient string) (mail.Reply, error)
+	SendRcpt func(ctx context.Context, server directory.Addr, recipient string) (mail.Reply, error)
 	// Lookup returns the Recipient to verify for an address. It returns false
 	// if the directory alone determines whether the address exists.
 	Lookup func(mail.Address) (Recipient, bool)
@@ -63,7 +63,7 @@ type Config struct {
 // Recipient is an address to verify, along with the server to query.
 type Recipient struct {
 	Address     string              // as sent to the server
-	Server      string              // such as lmtp://host:24; empty if there is none
+	Server      directory.Addr      // such as lmtp://host:24; empty if there is none
 	Destination string              // mailbox database or next hop
 	Record      directory.Recipient // from the replicated state; zero if there is none
 	// MustVerify is set if mail is deferred until the server gives a conclusive
@@ -113,9 +113,9 @@ type Verifier struct {
 	ctx context.Context // canceled when the member stops
 
 	mu       sync.Mutex
-	queries  map[string]*query       // cache of the latest query (query.go), by address as sent to the server
-	servers  map[string]*server      // each server's health and limit on concurrent queries (server.go), by server address
-	unshared map[string]Verification // waiting to be shared, by directory.RecipientKey
+	queries  map[string]*query          // cache of the latest query (query.go), by address as sent to the server
+	servers  map[directory.Addr]*server // each server's health and limit on concurrent queries (server.go), by server address
+	unshared map[string]Verification    // waiting to be shared, by directory.RecipientKey
 	doubts   doubts
 }
 
@@ -126,7 +126,7 @@ func New(ctx context.Context, c Config) *Verifier {
 		Config:   c,
 		ctx:      ctx,
 		queries:  map[string]*query{},
-		servers:  map[string]*server{},
+		servers:  map[directory.Addr]*server{},
 		unshared: map[string]Verification{},
 		doubts:   doubts{},
 	}

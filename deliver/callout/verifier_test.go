@@ -35,7 +35,7 @@ type site struct {
 	forgotten mail.Time
 }
 
-func (s *site) query(ctx context.Context, _, recipient string) (r mail.Reply, err error) {
+func (s *site) query(ctx context.Context, _ directory.Addr, recipient string) (r mail.Reply, err error) {
 	s.mu.Lock()
 	s.asked = append(s.asked, recipient)
 	delay := s.delay
@@ -572,7 +572,7 @@ func TestSubaddressesWithOtherDelimitersShareOneRecord(t *testing.T) {
 	for _, user := range []string{"anna-", "anna.meyer-", "anna="} {
 		run(t, func(t *testing.T, s *site, v *Verifier) {
 			s.replies["jean-luc@asked.example"] = ""
-			v.SendRcpt = func(ctx context.Context, server, to string) (mail.Reply, error) {
+			v.SendRcpt = func(ctx context.Context, server directory.Addr, to string) (mail.Reply, error) {
 				if strings.HasPrefix(to, user) {
 					to = "anna@asked.example"
 				}
@@ -627,7 +627,7 @@ func TestSubaddressCheckIsRetriedAfterATemporaryFailure(t *testing.T) {
 
 // breakAccount makes the server hang up on the addresses that start with name.
 func breakAccount(s *site, v *Verifier, name string) {
-	v.SendRcpt = func(ctx context.Context, server, to string) (mail.Reply, error) {
+	v.SendRcpt = func(ctx context.Context, server directory.Addr, to string) (mail.Reply, error) {
 		if strings.HasPrefix(to, name) {
 			return mail.Reply{}, errors.New("no reply to RCPT: EOF")
 		}

@@ -9,6 +9,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/remote"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -26,7 +27,7 @@ func TestResubmissionIsStoredOnce(t *testing.T) {
 		Accepted:    1e12,
 		EightBit:    true,
 		UTF8:        true,
-		Destination: deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
+		Destination: deliver.Destination{Addr: directory.Addr("lmtp://" + addr), Database: "DB1"},
 		Recipients: []deliver.Recipient{
 			{Index: 0, Address: "alice@example.test"},
 			{Index: 1, Address: `"a b"@example.test`},
@@ -64,7 +65,7 @@ func TestLongLineIsDelivered(t *testing.T) {
 	results := transport.Deliver(t.Context(), &deliver.Attempt{
 		ID:             mail.NewID(1e12, 5, 0),
 		ReversePath:    "s@example.org",
-		Destination:    deliver.Destination{Addr: "lmtp://" + addr, Database: "DB1"},
+		Destination:    deliver.Destination{Addr: directory.Addr("lmtp://" + addr), Database: "DB1"},
 		Recipients:     []deliver.Recipient{{Address: "alice@example.test"}},
 		Open:           func() (io.ReadSeekCloser, error) { return nopCloser{bytes.NewReader(text)}, nil },
 		BeginFinalStep: func() error { return nil },

@@ -6,7 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
+
+	"mailraft/internal/directory"
 )
 
 // This file implements the health check for a Maildir database copy. It detects
@@ -48,8 +49,8 @@ type runningProbe struct {
 // Probe implements deliver.Prober by calling Store.Probe. I/O on a hung file
 // system can't be interrupted, so only one probe runs per directory. Concurrent
 // callers wait for its result, or until ctx is done.
-func (t *Transport) Probe(ctx context.Context, addr string) error {
-	path := strings.TrimPrefix(addr, Scheme+":")
+func (t *Transport) Probe(ctx context.Context, addr directory.Addr) error {
+	path := addr.Target()
 	t.mu.Lock()
 	p := t.probes[path]
 	if p == nil {

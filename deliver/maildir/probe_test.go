@@ -10,11 +10,13 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/internal/directory"
 )
 
 func TestProbeLeavesNoFile(t *testing.T) {
 	dir := t.TempDir()
-	if err := (&Transport{Host: "mx"}).Probe(t.Context(), "maildir:"+dir); err != nil {
+	if err := (&Transport{Host: "mx"}).Probe(t.Context(), directory.Addr("maildir:"+dir)); err != nil {
 		t.Fatal(err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
@@ -29,7 +31,7 @@ func TestProbeFailsWithoutDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{file, filepath.Join(dir, "missing")} {
-		if err := (&Transport{Host: "mx"}).Probe(t.Context(), "maildir:"+path); err == nil {
+		if err := (&Transport{Host: "mx"}).Probe(t.Context(), directory.Addr("maildir:"+path)); err == nil {
 			t.Errorf("the probe of %s succeeded, want an error", path)
 		}
 	}

@@ -6,15 +6,11 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"strings"
 	"sync"
 
 	"mailraft/deliver"
 	"mailraft/internal/mail"
 )
-
-// Scheme is the scheme of Maildir addresses, such as "maildir:/srv/mail".
-const Scheme = "maildir"
 
 // Transport delivers queued mail directly to local Maildirs. Like an LMTP
 // server, it produces a separate reply for each recipient. It implements
@@ -37,7 +33,7 @@ func (t *Transport) openStore(path string) *Store {
 // gets the message only once. Once ctx is done, the remaining recipients get a
 // zero result, which leaves them queued as untried.
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
-	s := t.openStore(strings.TrimPrefix(a.Destination.Addr, Scheme+":"))
+	s := t.openStore(a.Destination.Addr.Target())
 	content, err := a.Open()
 	if err != nil {
 		return slices.Repeat([]deliver.RecipientResult{unreadableResult(err)}, len(a.Recipients))

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"mailraft/deliver"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -23,7 +24,7 @@ func newAttempt(dir string, to ...string) *deliver.Attempt {
 	a := &deliver.Attempt{
 		ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org", Accepted: 1e12, EnvelopeRecipients: to,
 		Trace: mail.Trace{By: "m1.example.test"}, Header: []byte("X-Mailraft-Resubmit: 9\r\n"),
-		Destination:    deliver.Destination{Addr: "maildir:" + dir},
+		Destination:    deliver.Destination{Addr: directory.Addr("maildir:" + dir)},
 		Open:           func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(hello))}, nil },
 		BeginFinalStep: func() error { return nil },
 	}

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+
+	"mailraft/internal/directory"
 )
 
 // TestAuthDialogues logs in twice to a server that follows a transcript. Its
@@ -84,7 +86,7 @@ func TestHangupDuringLoginChangesTheNextMechanism(t *testing.T) {
 	tr, addr := logInTo(t, f)
 	f.extensions = "AUTH PLAIN LOGIN"
 	for _, want := range []string{"AUTH PLAIN", "AUTH LOGIN"} {
-		if _, err := tr.TestLogin(t.Context(), addr); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := tr.TestLogin(t.Context(), directory.Addr(addr)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error about %s", err, want)
 		}
 	}

@@ -15,7 +15,7 @@ func TestSubaddressIsSentOnlyIfConfigured(t *testing.T) {
 	for keep, want := range map[bool]string{false: "bob@x.test", true: `"bob+Lists go"@x.test`} {
 		f := &fakeServer{lmtp: true}
 		tr := newTransport(t)
-		tr.Hop = func(addr string) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: keep} }
+		tr.Hop = func(addr directory.Addr) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: keep} }
 		a := newAttempt("lmtp://"+f.listen(t), "bob@x.test", "eve@x.test")
 		a.Recipients[0].Detail = "+Lists go"
 		wantResults(t, send(t, tr, a), "250 250")
@@ -155,7 +155,7 @@ func TestMessageThatServerDoesNotSupport(t *testing.T) {
 func TestRepliesAndRedirectsAreSuppressedOnlyAfterADelivery(t *testing.T) {
 	f := &fakeServer{lmtp: true}
 	tr := newTransport(t)
-	tr.Hop = func(addr string) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: true} }
+	tr.Hop = func(addr directory.Addr) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: true} }
 	a := newAttempt("lmtp://"+f.listen(t), "ann@x.test", "bob@x.test", "eve@x.test")
 	a.Recipients[0].DeliveredBefore = true
 	a.Recipients[1].DeliveredBefore, a.Recipients[1].Detail = true, "+lists"

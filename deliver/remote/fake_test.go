@@ -340,7 +340,7 @@ func newAttempt(addr string, to ...string) *deliver.Attempt {
 		ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org",
 		Trace:   mail.Trace{Helo: "c.example.org", Address: "192.0.2.1", By: "m1.example.test", Protocol: "ESMTP"},
 		Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), EnvelopeRecipients: to,
-		Destination:    deliver.Destination{Key: "db/DB1", Addr: addr},
+		Destination:    deliver.Destination{Key: "db/DB1", Addr: directory.Addr(addr)},
 		Open:           func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(text))}, nil },
 		BeginFinalStep: func() error { return nil },
 	}
@@ -423,7 +423,7 @@ func serverTLS(t *testing.T) *tls.Config {
 }
 
 // trust returns next-hop settings that only trust server's certificate.
-func trust(server *tls.Config) func(string) directory.NextHop {
+func trust(server *tls.Config) func(directory.Addr) directory.NextHop {
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificates[0].Certificate[0]})
-	return func(addr string) directory.NextHop { return directory.NextHop{Address: addr, CA: string(ca)} }
+	return func(addr directory.Addr) directory.NextHop { return directory.NextHop{Address: addr, CA: string(ca)} }
 }

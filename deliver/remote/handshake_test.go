@@ -42,7 +42,7 @@ func (w *firewall) transport(t *testing.T, f *fakeServer, h directory.NextHop) *
 	tr.Credential = func(string, string) (Credential, error) { return Credential{User: "ann", Password: "s3cret"}, nil }
 	tr.Dial = func(_ context.Context, _, addr string) (net.Conn, error) {
 		client, server := net.Pipe()
-		if _, port, _ := net.SplitHostPort(addr); port == defaultPorts["smtps"] {
+		if _, port, _ := net.SplitHostPort(addr); port == "465" {
 			server = tls.Server(server, f.tls)
 		}
 		go f.serveConnection(server)
@@ -82,9 +82,11 @@ func TestLargeClientHelloIsDropped(t *testing.T) {
 			}
 			return nil
 		},
-		"probe": func(ctx context.Context, tr *Transport, addr string) error { return tr.Probe(ctx, addr) },
+		"probe": func(ctx context.Context, tr *Transport, addr string) error {
+			return tr.Probe(ctx, directory.Addr(addr))
+		},
 		"callout": func(ctx context.Context, tr *Transport, addr string) error {
-			_, err := tr.VerifyRecipient(ctx, addr, "a@x.test")
+			_, err := tr.VerifyRecipient(ctx, directory.Addr(addr), "a@x.test")
 			return err
 		},
 	}
@@ -329,7 +331,7 @@ func TestRenegotiation(t *testing.T) {
 		await("EHLO")
 		fmt.Fprint(in, "250 hello\r\n")
 	}()
-	if err := transportWith(t, directory.NextHop{TLS: directory.TLSRequired}).Probe(ctx, "smtps://"+addr); err != nil {
+	if err := transportWith(t, directory.NextHop{TLS: directory.TLSRequired}).Probe(ctx, directory.Addr("smtps://"+addr)); err != nil {
 		t.Error(err)
 	}
 }

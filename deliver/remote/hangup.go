@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/deliver"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -66,7 +67,7 @@ func (d *delivery) deferLastRecipient(err error) error {
 // It uses the last successful recipient if possible, and postmaster otherwise.
 // A real user is the better test, because a server that crashes on every
 // account may still be able to reject an unknown postmaster.
-func (t *Transport) checkControlRecipient(ctx context.Context, addr, suspect string) bool {
+func (t *Transport) checkControlRecipient(ctx context.Context, addr directory.Addr, suspect string) bool {
 	control := "postmaster@" + suspect[strings.LastIndex(suspect, "@")+1:]
 	if last, isKnown := t.controlRecipients.Load(addr); isKnown && last != suspect {
 		control = last.(string)
@@ -76,7 +77,7 @@ func (t *Transport) checkControlRecipient(ctx context.Context, addr, suspect str
 
 // respondsFor reports whether the server at addr replies to RCPT for recipient
 // without hanging up.
-func (t *Transport) respondsFor(ctx context.Context, addr, recipient string) bool {
+func (t *Transport) respondsFor(ctx context.Context, addr directory.Addr, recipient string) bool {
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
 	r, err := t.VerifyRecipient(ctx, addr, recipient)

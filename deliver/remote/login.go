@@ -152,7 +152,7 @@ func tokenError(to target, err error) error {
 // lastLogin returns the last login to addr with its current settings and
 // credential, or the zero value if there was none. It returns an error if the
 // credential can't be loaded.
-func (t *Transport) lastLogin(addr string) (loginRecord, error) {
+func (t *Transport) lastLogin(addr directory.Addr) (loginRecord, error) {
 	to, err := t.target(addr)
 	if err != nil {
 		return loginRecord{}, nil // not a server that we log in to
@@ -167,7 +167,7 @@ func (t *Transport) lastLogin(addr string) (loginRecord, error) {
 
 // CheckCredential returns an error if addr needs a credential that this member
 // lacks, can't read or may not use there. It doesn't contact any server.
-func (t *Transport) CheckCredential(addr string) error {
+func (t *Transport) CheckCredential(addr directory.Addr) error {
 	_, err := t.lastLogin(addr)
 	return err
 }
@@ -175,7 +175,7 @@ func (t *Transport) CheckCredential(addr string) error {
 // LoginFailure is like CheckCredential, but also returns the error of the last
 // login to addr, unless the credential or settings have changed since. Unless
 // it was a rejection, the error is forgotten after loginTTL.
-func (t *Transport) LoginFailure(addr string) error {
+func (t *Transport) LoginFailure(addr directory.Addr) error {
 	last, err := t.lastLogin(addr)
 	if err == nil && (isLoginRejected(last.err) || time.Since(last.at) < loginTTL) {
 		return last.err
@@ -185,8 +185,8 @@ func (t *Transport) LoginFailure(addr string) error {
 
 // CanLogIn reports whether this member can log in to addr. It only tries if it
 // hasn't done so recently, so calling it often can't lock the account.
-func (t *Transport) CanLogIn(ctx context.Context, addr string) bool {
-	result := t.loginChecks.DoChan(directory.NextHopKey(addr), func() (any, error) {
+func (t *Transport) CanLogIn(ctx context.Context, addr directory.Addr) bool {
+	result := t.loginChecks.DoChan(string(addr.Key()), func() (any, error) {
 		last, err := t.lastLogin(addr)
 		ttl := loginTTL
 		if isLoginRejected(last.err) {
@@ -210,7 +210,7 @@ func (t *Transport) CanLogIn(ctx context.Context, addr string) bool {
 // TestLogin opens a new session with addr, logs in if it has a credential, and
 // returns a description of the session. It first requests a new token, since a
 // cached one would hide a client secret that's no longer valid.
-func (t *Transport) TestLogin(ctx context.Context, addr string) (string, error) {
+func (t *Transport) TestLogin(ctx context.Context, addr directory.Addr) (string, error) {
 	// Any of these errors will recur when we log in.
 	to, _ := t.target(addr)
 	if c, err := t.loadCredential(to); err == nil && c.OAuth.TokenURL != "" {
@@ -221,7 +221,7 @@ func (t *Transport) TestLogin(ctx context.Context, addr string) (string, error) 
 	return t.logInAndQuit(ctx, addr)
 }
 
-func (t *Transport) logInAndQuit(ctx context.Context, addr string) (string, error) {
+func (t *Transport) logInAndQuit(ctx context.Context, addr directory.Addr) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTestTimeout)
 	defer cancel()
 	to, err := t.target(addr)

@@ -71,7 +71,7 @@ func TestClientCertificate(t *testing.T) {
 			tr, addr := transportWithLogin(t, &tt.credential), "smtp://"+f.listen(t)
 
 			wantResults(t, send(t, tr, newAttempt(addr, "a@x.test")), tt.want)
-			if err := tr.Probe(t.Context(), addr); (err != nil) != (name == "rejected") {
+			if err := tr.Probe(t.Context(), directory.Addr(addr)); (err != nil) != (name == "rejected") {
 				t.Errorf("probe: %v", err)
 			}
 			if got := f.loginsReceived(); len(got) != tt.logins {
@@ -115,11 +115,11 @@ func TestLastLoginIsRemembered(t *testing.T) {
 	expect := func(canLogIn bool, logins int) {
 		t.Helper()
 		for range 3 {
-			if got := tr.CanLogIn(t.Context(), addr); got != canLogIn {
+			if got := tr.CanLogIn(t.Context(), directory.Addr(addr)); got != canLogIn {
 				t.Errorf("CanLogIn = %t", got)
 			}
 		}
-		if err := tr.LoginFailure(addr); (err == nil) != canLogIn {
+		if err := tr.LoginFailure(directory.Addr(addr)); (err == nil) != canLogIn {
 			t.Errorf("LoginFailure = %v", err)
 		}
 		if got := len(f.loginsReceived()); got != logins {
@@ -127,7 +127,7 @@ func TestLastLoginIsRemembered(t *testing.T) {
 		}
 	}
 
-	if err := errors.Join(tr.LoginFailure(addr), tr.CheckCredential(addr)); err != nil || f.connections() > 0 {
+	if err := errors.Join(tr.LoginFailure(directory.Addr(addr)), tr.CheckCredential(directory.Addr(addr))); err != nil || f.connections() > 0 {
 		t.Errorf("before any login: got %v and %d connections", err, f.connections())
 	}
 	expect(false, 1)
@@ -135,13 +135,13 @@ func TestLastLoginIsRemembered(t *testing.T) {
 	f.setScript(nil)
 	expect(false, 1)
 	c.Password = "right"
-	if err := tr.LoginFailure(addr); err != nil {
+	if err := tr.LoginFailure(directory.Addr(addr)); err != nil {
 		t.Errorf("the failure outlasted the password: %v", err)
 	}
 	expect(true, 2)
 
 	f.setScript(script{"AUTH": "535 5.7.8 no"})
-	if _, err := tr.TestLogin(t.Context(), addr); err == nil || !strings.Contains(err.Error(), "535") {
+	if _, err := tr.TestLogin(t.Context(), directory.Addr(addr)); err == nil || !strings.Contains(err.Error(), "535") {
 		t.Errorf("TestLogin = %v, want the rejection", err)
 	}
 	expect(false, 3)
@@ -163,7 +163,7 @@ func TestTokenSurvivesOutage(t *testing.T) {
 	f.setScript(script{"AUTH": "454 4.7.0 try later"})
 	wantResults(t, send(t, tr, newAttempt(addr, "a@x.test")), "451d")
 	f.setScript(nil)
-	if _, err := tr.TestLogin(t.Context(), addr); err == nil || !strings.Contains(err.Error(), "503") {
+	if _, err := tr.TestLogin(t.Context(), directory.Addr(addr)); err == nil || !strings.Contains(err.Error(), "503") {
 		t.Errorf("TestLogin = %v, want the token server's failure", err)
 	}
 	wantResults(t, send(t, tr, newAttempt(addr, "a@x.test")), "250")
@@ -180,7 +180,7 @@ func TestNewTokenIsNotRetriedAfterSlowRejection(t *testing.T) {
 		return nil
 	}
 	tr := transportWithToken(t, func() int { return http.StatusOK })
-	if _, err := tr.TestLogin(t.Context(), "smtp://"+f.listen(t)); err == nil || len(f.loginsReceived()) != 1 {
+	if _, err := tr.TestLogin(t.Context(), directory.Addr("smtp://"+f.listen(t))); err == nil || len(f.loginsReceived()) != 1 {
 		t.Errorf("got %v after logins %q, want one failure", err, f.loginsReceived())
 	}
 }
@@ -200,8 +200,8 @@ func TestOnlyRejectionsLast(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeServer{tls: serverTLS(t), extensions: "AUTH XOAUTH2", script: script{"AUTH": tt.auth}}
 			tr, addr := transportWithToken(t, func() int { return tt.tokenStatus }), "smtp://"+f.listen(t)
-			first, second := tr.CanLogIn(t.Context(), addr), tr.CanLogIn(t.Context(), addr)
-			if first || second || tr.LoginFailure(addr) == nil || f.connections() > 1 {
+			first, second := tr.CanLogIn(t.Context(), directory.Addr(addr)), tr.CanLogIn(t.Context(), directory.Addr(addr))
+			if first || second || tr.LoginFailure(directory.Addr(addr)) == nil || f.connections() > 1 {
 				t.Errorf("the failure wasn't remembered: got %d connections", f.connections())
 			}
 
@@ -211,10 +211,10 @@ func TestOnlyRejectionsLast(t *testing.T) {
 				last.at = last.at.Add(-loginTTL)
 				tr.logins.Store(key, last)
 			}
-			if err := tr.LoginFailure(addr); (err != nil) != tt.lasts {
+			if err := tr.LoginFailure(directory.Addr(addr)); (err != nil) != tt.lasts {
 				t.Errorf("a minute later: LoginFailure = %v", err)
 			}
-			if tt.tokenStatus == http.StatusOK && tr.CanLogIn(t.Context(), addr) == tt.lasts {
+			if tt.tokenStatus == http.StatusOK && tr.CanLogIn(t.Context(), directory.Addr(addr)) == tt.lasts {
 				t.Errorf("a minute later: CanLogIn = %t", !tt.lasts)
 			}
 		})
@@ -239,15 +239,15 @@ func TestNewCertificateClearsLoginFailure(t *testing.T) {
 	old := serverTLS(t).Certificates[0]
 	c := Credential{User: "ann", Password: "p", Certificate: &old}
 	tr, addr := transportWithLogin(t, &c), "smtp://"+f.listen(t)
-	tr.CanLogIn(t.Context(), addr)
+	tr.CanLogIn(t.Context(), directory.Addr(addr))
 
 	reloaded := old
 	c.Certificate = &reloaded
-	if tr.LoginFailure(addr) == nil {
+	if tr.LoginFailure(directory.Addr(addr)) == nil {
 		t.Error("reloading the same certificate cleared the failure")
 	}
 	c.Certificate = &serverTLS(t).Certificates[0]
-	if err := tr.LoginFailure(addr); err != nil {
+	if err := tr.LoginFailure(directory.Addr(addr)); err != nil {
 		t.Errorf("the failure outlasted the certificate: %v", err)
 	}
 }
@@ -280,7 +280,7 @@ func TestProbeWithoutCredential(t *testing.T) {
 		"lmtps://" + closing.listen(t):                   false, // doesn't speak TLS
 		"lmtps://127.0.0.1:1":                            false,
 	} {
-		if err := tr.Probe(t.Context(), addr); (err == nil) != isHealthy {
+		if err := tr.Probe(t.Context(), directory.Addr(addr)); (err == nil) != isHealthy {
 			t.Errorf("%s: got %v", addr, err)
 		}
 	}

@@ -152,7 +152,7 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 
 	// An administrator can configure TLS and other settings for "mx:DOMAIN", as
 	// for a next hop.
-	hop := directory.NextHop{Address: directory.MX + ":" + domain}
+	hop := directory.NextHop{Address: directory.MXOf(domain)}
 	if t.Hop != nil {
 		hop = t.Hop(hop.Address)
 	}

@@ -148,7 +148,7 @@ func TestSecondHost(t *testing.T) {
 				second.tls = serverTLS(t)
 			}
 			tr := mxTransport(t, c.first, second)
-			tr.Hop = func(addr string) directory.NextHop { c.hop.Address = addr; return c.hop }
+			tr.Hop = func(addr directory.Addr) directory.NextHop { c.hop.Address = addr; return c.hop }
 			a := newAttempt("mx:two-hosts.test", x, y)
 			if c.first != nil && c.first.script["BODY"] != "" { // a small message may end before the server hangs up
 				a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
@@ -193,7 +193,7 @@ func TestOneDomainsSettingsDoNotMarkSharedHostAsDown(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			tr := mxTransport(t, c.host, nil)
-			tr.Hop = func(addr string) directory.NextHop { c.hop.Address = addr; return c.hop }
+			tr.Hop = func(addr directory.Addr) directory.NextHop { c.hop.Address = addr; return c.hop }
 			wantResults(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), c.want)
 
 			tr.Hop = nil

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/internal/directory"
 )
 
 func withAndWithoutPipelining(t *testing.T, name string, test func(t *testing.T, pipelining bool)) {
@@ -250,7 +252,7 @@ func TestNoPipeliningAfterMiscountedLMTPReplies(t *testing.T) {
 
 func TestCommandWithLineBreakIsNotSent(t *testing.T) {
 	f := &fakeServer{}
-	if _, err := newTransport(t).VerifyRecipient(t.Context(), "smtp://"+f.listen(t), "a@x.test>\r\nRCPT TO:<b@x.test"); err == nil {
+	if _, err := newTransport(t).VerifyRecipient(t.Context(), directory.Addr("smtp://"+f.listen(t)), "a@x.test>\r\nRCPT TO:<b@x.test"); err == nil {
 		t.Errorf("the server got %q", f.commandsReceived())
 	}
 }

@@ -22,7 +22,7 @@ import (
 // To avoid filling the server's log with connections, Probe keeps the session
 // in the idle pool. For the next minute, probes just send NOOP on it. They
 // reconnect sooner if NOOP fails or a delivery runs into trouble.
-func (t *Transport) Probe(ctx context.Context, addr string) error {
+func (t *Transport) Probe(ctx context.Context, addr directory.Addr) error {
 	to, err := t.target(addr)
 	if err != nil {
 		return fmt.Errorf("probe: %w", err)

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"mailraft/internal/directory"
 )
 
 func TestProbe(t *testing.T) {
@@ -28,7 +30,7 @@ func TestProbe(t *testing.T) {
 			t.Run(name+"/"+scheme, func(t *testing.T) {
 				f := &fakeServer{script: c.script, lmtp: scheme == "lmtp", tls: serverTLS(t)}
 				addr := scheme + "://" + f.listen(t)
-				err := newTransport(t).Probe(t.Context(), addr)
+				err := newTransport(t).Probe(t.Context(), directory.Addr(addr))
 				if (err == nil) != c.ok {
 					t.Errorf("error %v, want success: %t", err, c.ok)
 				}
@@ -50,11 +52,11 @@ func TestProbeVerifiesCertificate(t *testing.T) {
 	addr := "lmtps://" + f.listenTLS(t, config)
 	tr := newTransport(t)
 	tr.Hop = trust(serverTLS(t))
-	if err := tr.Probe(t.Context(), addr); err == nil {
+	if err := tr.Probe(t.Context(), directory.Addr(addr)); err == nil {
 		t.Error("a certificate from an unknown issuer was accepted")
 	}
 	tr.Hop = trust(config)
-	if err := tr.Probe(t.Context(), addr); err != nil {
+	if err := tr.Probe(t.Context(), directory.Addr(addr)); err != nil {
 		t.Error(err)
 	}
 }
@@ -67,7 +69,7 @@ func TestProbeWithoutServer(t *testing.T) {
 	closed := l.Addr().String()
 	l.Close()
 	for _, addr := range []string{"lmtp://" + closed, "lmtp:///nowhere/lmtp.sock", "smtp://"} {
-		if err := newTransport(t).Probe(t.Context(), addr); err == nil {
+		if err := newTransport(t).Probe(t.Context(), directory.Addr(addr)); err == nil {
 			t.Errorf("the probe of %s succeeded, want an error", addr)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"syscall"
 
 	"mailraft/deliver"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -151,7 +150,7 @@ func (d *delivery) contentResult(r, rejection mail.Reply) deliver.RecipientResul
 // nextHopRejection returns the value of RecipientResult.Rejection, given the
 // server's reply.
 func (d *delivery) nextHopRejection(r mail.Reply) mail.Reply {
-	isOwnHop := d.target.settings.Key() == directory.NextHopKey(d.attempt.Destination.Addr)
+	isOwnHop := d.target.settings.Key() == d.attempt.Destination.Addr.Key()
 	if !r.Permanent() || !isOwnHop || d.isMailboxServer() || d.target.isMX() {
 		return mail.Reply{}
 	}

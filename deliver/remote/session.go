@@ -103,7 +103,7 @@ func (t *Transport) connectOnce(ctx context.Context, to target, mode tlsMode) (_
 		tlsDescription:   describePlaintext("off"),
 		loginDescription: "connected without logging in",
 	}
-	if to.settings.ImplicitTLS() {
+	if to.settings.Address.ImplicitTLS() {
 		if err := s.handshake(ctx, mode); err != nil {
 			return nil, err
 		}

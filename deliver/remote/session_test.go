@@ -20,7 +20,7 @@ import (
 // transportWith returns a transport that uses the same settings for all addresses.
 func transportWith(t *testing.T, h directory.NextHop) *Transport {
 	tr := newTransport(t)
-	tr.Hop = func(addr string) directory.NextHop {
+	tr.Hop = func(addr directory.Addr) directory.NextHop {
 		h.Address = addr
 		if err := h.Validate(); err != nil {
 			t.Error(err)
@@ -145,7 +145,7 @@ func TestIdleSessionIsNotUsedAfterSettingsChange(t *testing.T) {
 	f := &fakeServer{tls: serverTLS(t)}
 	h := directory.NextHop{TLS: directory.TLSOff}
 	tr := newTransport(t)
-	tr.Hop = func(addr string) directory.NextHop { h.Address = addr; return h }
+	tr.Hop = func(addr directory.Addr) directory.NextHop { h.Address = addr; return h }
 	a := newAttempt("smtp://"+f.listen(t), "a@x.test")
 	send(t, tr, a)
 	h.TLS = directory.TLSRequired
@@ -297,13 +297,13 @@ func TestParseTarget(t *testing.T) {
 		"lmtp:///run/lmtp.sock":   {network: "unix", addr: "/run/lmtp.sock", host: "/run/lmtp.sock", lmtp: true},
 		"lmtps://mx.example:2401": {network: "tcp", addr: "mx.example:2401", host: "mx.example", lmtp: true},
 	} {
-		want.settings.Address = addr
-		if got, err := parseTarget(addr); err != nil || got != want {
+		want.settings.Address = directory.Addr(addr)
+		if got, err := parseTarget(directory.Addr(addr)); err != nil || got != want {
 			t.Errorf("%s: %+v, %v", addr, got, err)
 		}
 	}
 	for _, addr := range []string{"", "lmtp:", "lmtp://", "smtp:///path", "http://x", "lmtp://u@x", "lmtp://x/path", "smtp://x?y", "maildir:/x", "smtp://x:port"} {
-		if _, err := parseTarget(addr); err == nil {
+		if _, err := parseTarget(directory.Addr(addr)); err == nil {
 			t.Errorf("%q was accepted, want an error", addr)
 		}
 	}

@@ -1,14 +1,12 @@
 package remote
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"net/url"
 	"strconv"
-	"strings"
 
 	"mailraft/internal/directory"
 )
@@ -33,25 +31,22 @@ type target struct {
 // Schemes lists the address schemes that Transport supports.
 var Schemes = []string{"lmtp", "lmtps", "smtp", "smtps", directory.MX}
 
-var defaultPorts = map[string]string{"lmtp": "24", "lmtps": "24", "smtp": "25", "smtps": "465"}
-
 var errInvalidTarget = errors.New("invalid mail server address; use lmtp://host:port or smtp://host:port")
 
 // parseTarget parses a configured address into a target with default settings.
 // A #LABEL only selects the settings, so it's ignored here.
-func parseTarget(addr string) (target, error) {
-	u, err := url.Parse(addr)
+func parseTarget(addr directory.Addr) (target, error) {
+	u, err := url.Parse(string(addr))
 	if err != nil {
 		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	}
-	port, known := defaultPorts[u.Scheme]
-	if !known || u.User != nil || u.RawQuery != "" {
+	if !addr.IsSMTP() && !addr.IsLMTP() || u.User != nil || u.RawQuery != "" {
 		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	}
 
 	t := target{
 		network:  "tcp",
-		lmtp:     strings.HasPrefix(u.Scheme, "lmtp"),
+		lmtp:     addr.IsLMTP(),
 		host:     u.Hostname(),
 		settings: directory.NextHop{Address: addr},
 	}
@@ -62,13 +57,13 @@ func parseTarget(addr string) (target, error) {
 	case u.Hostname() == "" || u.Path != "" && u.Path != "/":
 		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	default:
-		t.addr = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port))
+		t.addr = net.JoinHostPort(u.Hostname(), addr.Port())
 	}
 	return t, nil
 }
 
 // target parses addr and looks up its current settings.
-func (t *Transport) target(addr string) (target, error) {
+func (t *Transport) target(addr directory.Addr) (target, error) {
 	to, err := parseTarget(addr)
 	if err == nil && t.Hop != nil {
 		to.settings = t.Hop(addr)
@@ -77,7 +72,7 @@ func (t *Transport) target(addr string) (target, error) {
 }
 
 // isMX reports whether the server was found through MX records rather than configured.
-func (t target) isMX() bool { return strings.HasPrefix(t.settings.Address, directory.MX+":") }
+func (t target) isMX() bool { return t.settings.Address.IsMX() }
 
 // dialNetwork returns the network for net.Dial, restricted to one IP version if
 // the settings specify it.

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -43,7 +42,7 @@ type Transport struct {
 	LookupIP func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	// Hop returns the TLS, login and limit settings for an address. If nil, the
 	// defaults apply.
-	Hop func(addr string) directory.NextHop
+	Hop func(addr directory.Addr) directory.NextHop
 	// Credential returns the named credential. It's called on every login, with
 	// the host:port that it would be sent to. If nil, no credentials
 	// are available.
@@ -64,7 +63,7 @@ type Transport struct {
 	// hangups holds each LMTP server's last hangup, by address (see limits.go).
 	hangups sync.Map
 
-	logins      sync.Map // each next hop's last loginRecord, by directory.NextHopKey
+	logins      sync.Map // each next hop's last loginRecord, by key
 	loginChecks singleflight.Group
 	tokens      oauth.Cache
 	quirks      quirkTable // TLS and AUTH variants that have failed, by server
@@ -97,8 +96,8 @@ func (t *Transport) deliverAs(ctx context.Context, a *deliver.Attempt) []deliver
 	d.respondsFor = func(recipient string) bool { return t.respondsFor(ctx, a.Destination.Addr, recipient) }
 	d.respondsForOthers = func(suspect string) bool { return t.checkControlRecipient(ctx, a.Destination.Addr, suspect) }
 
-	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
-		t.deliverMX(ctx, d, domain)
+	if a.Destination.IsMX() {
+		t.deliverMX(ctx, d, a.Destination.Addr.Target())
 		return d.results
 	}
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -15,7 +16,7 @@ import (
 //
 // It returns an error if there's no such reply, for example because the server
 // rejects the null reverse-path (which bounces also require).
-func (t *Transport) VerifyRecipient(ctx context.Context, addr, recipient string) (r mail.Reply, err error) {
+func (t *Transport) VerifyRecipient(ctx context.Context, addr directory.Addr, recipient string) (r mail.Reply, err error) {
 	to, err := t.target(addr)
 	if err != nil {
 		return r, err

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"mailraft/internal/directory"
 )
 
 // Verification doesn't send a message, and shares its connections with deliveries.
@@ -17,7 +19,7 @@ func TestVerifyRecipient(t *testing.T) {
 			addr = scheme + "://" + f.listen(t)
 			for _, c := range []struct{ recipient, want string }{{"anna@example.org", "250"}, {"no@example.org", "550 5.1.1 unknown"},
 				{"grey@example.org", "450 4.2.0 greylisted"}, {`"a b"@example.org`, "550 5.1.1 unknown"}} {
-				r, err := tr.VerifyRecipient(t.Context(), addr, c.recipient)
+				r, err := tr.VerifyRecipient(t.Context(), directory.Addr(addr), c.recipient)
 				if err != nil || !strings.HasPrefix(r.String(), c.want) {
 					t.Errorf("%s: got %q, %v, want %s", c.recipient, r.String(), err, c.want)
 				}
@@ -28,7 +30,7 @@ func TestVerifyRecipient(t *testing.T) {
 			if got := f.commandsReceived(); !strings.HasPrefix(got[1], "MAIL FROM:<>") || got[3] != "RSET" {
 				t.Errorf("commands %q", got)
 			}
-			if r, err := tr.VerifyRecipient(t.Context(), addr, "ärger@example.org"); err != nil || r.Enhanced != "5.6.7" {
+			if r, err := tr.VerifyRecipient(t.Context(), directory.Addr(addr), "ärger@example.org"); err != nil || r.Enhanced != "5.6.7" {
 				t.Errorf("without SMTPUTF8: got %q, %v", r.String(), err)
 			}
 		})
@@ -46,7 +48,7 @@ func TestVerifyRecipientWithoutReply(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeServer{script: c.script}
-			r, err := newTransport(t).VerifyRecipient(t.Context(), "smtp://"+f.listen(t), "a@example.org")
+			r, err := newTransport(t).VerifyRecipient(t.Context(), directory.Addr("smtp://"+f.listen(t)), "a@example.org")
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got %q, %v, want an error with %q", r.String(), err, c.want)
 			}
@@ -60,7 +62,7 @@ func TestVerifyRecipientRetriesOnNewConnection(t *testing.T) {
 	f := &fakeServer{script: script{"again MAIL": "421 4.7.0 too many transactions", "again RCPT": "550 5.7.1 too many messages"}}
 	tr, addr := newTransport(t), "smtp://"+f.listen(t)
 	for range 3 {
-		if r, err := tr.VerifyRecipient(t.Context(), addr, "anna@example.org"); err != nil || r.Code != 250 {
+		if r, err := tr.VerifyRecipient(t.Context(), directory.Addr(addr), "anna@example.org"); err != nil || r.Code != 250 {
 			t.Errorf("got %q, %v", r.String(), err)
 		}
 	}
@@ -70,7 +72,7 @@ func TestSessionIsClosedBeforeServerPenalizesRejections(t *testing.T) {
 	f := &fakeServer{script: script{"RCPT no@example.org": "550 5.1.1 unknown"}}
 	tr, addr := newTransport(t), "smtp://"+f.listen(t)
 	for range maxRejections + 1 {
-		if _, err := tr.VerifyRecipient(t.Context(), addr, "no@example.org"); err != nil {
+		if _, err := tr.VerifyRecipient(t.Context(), directory.Addr(addr), "no@example.org"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -84,7 +86,7 @@ func TestVerifyRecipientTreatsAddressesAndRepliesLikeDelivery(t *testing.T) {
 	}}
 	tr, addr := newTransport(t), "smtp://"+f.listen(t)
 	for recipient, want := range map[string]int{"anna@bücher.example": 250, "no@bücher.example": 550, "bob@example.org": 451} {
-		if r, err := tr.VerifyRecipient(t.Context(), addr, recipient); err != nil || r.Code != want {
+		if r, err := tr.VerifyRecipient(t.Context(), directory.Addr(addr), recipient); err != nil || r.Code != want {
 			t.Errorf("%s: got %q, %v, want %d", recipient, r.String(), err, want)
 		}
 	}
@@ -96,7 +98,7 @@ func TestVerifyRecipientTriesOtherAddresses(t *testing.T) {
 		tr.LookupIP = func(context.Context, string, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("127.0.0.2"), netip.MustParseAddr("127.0.0.3")}, nil
 		}
-		if r, err := tr.VerifyRecipient(t.Context(), "smtp://127.0.0.2:"+tr.MXPort, "a@x.test"); err != nil || r.Code != 250 {
+		if r, err := tr.VerifyRecipient(t.Context(), directory.Addr("smtp://127.0.0.2:"+tr.MXPort), "a@x.test"); err != nil || r.Code != 250 {
 			t.Errorf("%v: got %q, %v", first, r.String(), err)
 		}
 	}

@@ -2,6 +2,7 @@ package command
 
 import (
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -120,11 +121,11 @@ type Health struct {
 // CopyHealth is the health of one database copy. It's ignored if Addr is no
 // longer the copy's address.
 type CopyHealth struct {
-	Database string `cbor:"1,keyasint"`
-	Copy     string `cbor:"2,keyasint"`
-	Addr     string `cbor:"3,keyasint"` // address that was probed
-	Healthy  bool   `cbor:"4,keyasint,omitempty"`
-	Text     string `cbor:"5,keyasint,omitempty"` // most recent error
+	Database string         `cbor:"1,keyasint"`
+	Copy     string         `cbor:"2,keyasint"`
+	Addr     directory.Addr `cbor:"3,keyasint"` // address that was probed
+	Healthy  bool           `cbor:"4,keyasint,omitempty"`
+	Text     string         `cbor:"5,keyasint,omitempty"` // most recent error
 
 	Unwritable bool `cbor:"6,keyasint,omitempty"` // the server responds, but failed to store a test message
 }

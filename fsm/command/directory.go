@@ -46,7 +46,7 @@ type ObjectName struct {
 // NextHops atomically adds, replaces and removes next hop settings.
 type NextHops struct {
 	Put       []directory.NextHop `cbor:"1,keyasint,omitempty"`
-	Remove    []string            `cbor:"2,keyasint,omitempty"` // next hop addresses
+	Remove    []directory.Addr    `cbor:"2,keyasint,omitempty"` // next hop addresses
 	Force     bool                `cbor:"3,keyasint,omitempty"` // remove settings even if queued mail needs them
 	IfVersion uint64              `cbor:"4,keyasint,omitempty"` // see Directory.IfVersion
 }

@@ -220,7 +220,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 		return mail.Replyf(501, "5.5.4",
 			"invalid copy name %q for database %s: must not be empty or contain spaces or slashes",
 			c.Name, d.Name)
-	case !copyAddr.MatchString(c.Addr):
+	case !copyAddr.MatchString(string(c.Addr)):
 		return mail.Replyf(501, "5.5.4",
 			"copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:/",
 			c.Name, d.Name, c.Addr)
@@ -252,7 +252,7 @@ var (
 // copy's and never resubmit them.
 func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 	imap := imapAddr.FindStringSubmatch(c.IMAP)
-	delivery := hostInAddr.FindStringSubmatch(c.Addr)
+	delivery := hostInAddr.FindStringSubmatch(string(c.Addr))
 	sharesIMAP := func(other tables.Copy) bool { return other.Name != c.Name && other.IMAP == c.IMAP }
 	switch {
 	case c.IMAP == "":

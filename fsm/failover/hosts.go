@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
-	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -52,7 +51,7 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 // HostPort returns the HOST:PORT of c's mailbox server, using the scheme's
 // default port if c.Addr has none. It returns "" if c.Addr has no host.
 func HostPort(c tables.Copy) string {
-	_, rest, _ := strings.Cut(directory.NextHopKey(c.Addr), "://")
+	_, rest, _ := strings.Cut(string(c.Addr.Key()), "://")
 	hostPort, _, _ := strings.Cut(rest, "/")
 	return hostPort
 }

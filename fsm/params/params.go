@@ -51,11 +51,11 @@ type Params struct {
 	MessageSizeMax               int64
 	ResubmitRate                 int
 	RequestRetention             time.Duration
-	RetrySchedule                string        // comma-separated delays; see Schedule
-	AlertAddress                 string        // empty disables email alerts
-	AlertSender                  string        // empty keeps the null sender
-	NotificationNextHop          string        // next hop for DSNs and alerts; if empty, the directory routes them
-	TrackingHoldTime             time.Duration // zero disables message tracking
+	RetrySchedule                string         // comma-separated delays; see Schedule
+	AlertAddress                 string         // empty disables email alerts
+	AlertSender                  string         // empty keeps the null sender
+	NotificationNextHop          directory.Addr // next hop for DSNs and alerts; if empty, the directory routes them
+	TrackingHoldTime             time.Duration  // zero disables message tracking
 	TrackingSubjects             bool
 }
 
@@ -422,12 +422,13 @@ func validAddress(text string) (any, error) {
 }
 
 func validNextHop(text string) (any, error) {
-	if text == "" {
-		return text, nil
+	addr := directory.Addr(text)
+	if addr == "" {
+		return addr, nil
 	}
 	// Validate the next hop by building a default route that uses it.
-	route, _ := directory.SingleHop(text).Domain(directory.DefaultRoute)
-	return text, route.Validate()
+	route, _ := directory.SingleHop(addr).Domain(directory.DefaultRoute)
+	return addr, route.Validate()
 }
 
 var trueOrFalse = constraint{text: "true or false", choices: []string{"true", "false"}, parse: func(text string) (any, error) {

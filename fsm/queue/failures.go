@@ -30,7 +30,7 @@ func updateHopRecord(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome, b
 			continue
 		}
 		switch r := &m.Recipients[o.Recipient]; {
-		case r.State != tables.Pending || r.Destination().NextHop() == "" || hasMoved(r, o):
+		case r.State != tables.Pending || directory.HopOf(r.Destination()) == "" || hasMoved(r, o):
 		case o.Result == mail.Deferred:
 			deferred = append(deferred, o.Recipient)
 		case o.Result.IsSuccess() && !m.HasNullSender():
@@ -89,7 +89,7 @@ func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.
 		isNew := r.Attempts == 0
 		own.Deferred = t.Now()
 		switch {
-		case h.NextHop != tables.AllMXDomains:
+		case h.NextHop != directory.AnyMX:
 			f.Target = xxhash.Sum64String(directory.AddressKey(mail.WithoutDetail(r.Address)))
 			isRelated := func(x tables.Failure) bool { return x.ID == f.ID || x.Target == f.Target }
 			h.Failures = addFailure(h.Failures, f, isRelated)
@@ -97,7 +97,7 @@ func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.
 				own.Failures = addFailure(own.Failures, f, isRelated)
 			}
 		case isNew: // on a quiet night, the only attempts are retries for dead domains
-			f.Target = xxhash.Sum64String(r.NextHop)
+			f.Target = xxhash.Sum64String(string(r.NextHop))
 			h.Failures = addFailure(h.Failures, f, func(x tables.Failure) bool { return x.Target == f.Target })
 		}
 	}

@@ -15,9 +15,9 @@ import (
 // updateRejectionRuns records one attempt's outcomes in their next hop's
 // tables.RejectionRun. Call it before applying them to m.
 func updateRejectionRuns(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
-	var accepted []string // next hops
+	var accepted []directory.Addr // next hops
 	for _, o := range outcomes {
-		switch hop := o.Queue.NextHop(); {
+		switch hop := directory.HopOf(o.Queue); {
 		case hop == "" || o.ViaFallback || !hasRecipient(m, o.Recipient):
 		case o.Result.IsSuccess():
 			// A smart host that rejects our senders may still accept the DSNs
@@ -49,9 +49,9 @@ func extendRejectionRun(t *tables.Tx, m *tables.Message, o mail.Outcome) {
 		return // on a quiet night, the only attempts may be for unknown recipients
 	}
 
-	run, exists := t.RejectionRun(o.Queue.NextHop())
+	run, exists := t.RejectionRun(directory.HopOf(o.Queue))
 	if !exists {
-		run = tables.RejectionRun{NextHop: directory.NextHopKey(o.Queue.NextHop()), Since: t.Now()}
+		run = tables.RejectionRun{NextHop: directory.HopOf(o.Queue).Key(), Since: t.Now()}
 	}
 	run.Reply = o.Reply
 

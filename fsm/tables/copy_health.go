@@ -1,18 +1,22 @@
 package tables
 
-import "mailraft/internal/mail"
+import (
+	"mailraft/internal/mail"
+
+	"mailraft/internal/directory"
+)
 
 // CopyRecord is the health of a database copy, as observed by a majority of the
 // members. It's replicated because a failover uses it to decide whether the
 // active copy can be replaced and how much mail the new one is missing. A copy
 // has no record until it has been probed at its current address.
 type CopyRecord struct {
-	Copy        string    `cbor:"1,keyasint" json:"copy"`
-	Addr        string    `cbor:"2,keyasint" json:"address"`
-	Healthy     bool      `cbor:"3,keyasint,omitempty" json:"healthy"`
-	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // when Healthy last changed
-	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // when it was last seen healthy; zero if never
-	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`        // last probe error
+	Copy        string         `cbor:"1,keyasint" json:"copy"`
+	Addr        directory.Addr `cbor:"2,keyasint" json:"address"`
+	Healthy     bool           `cbor:"3,keyasint,omitempty" json:"healthy"`
+	Since       mail.Time      `cbor:"4,keyasint" json:"since"`                           // when Healthy last changed
+	LastHealthy mail.Time      `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // when it was last seen healthy; zero if never
+	Text        string         `cbor:"6,keyasint,omitempty" json:"text,omitempty"`        // last probe error
 	// DataThrough is recorded for any copy, but is only meaningful for live
 	// ones, which an administrator has declared to be in sync whenever they're
 	// healthy. Such a copy has all mail delivered before this time. The value

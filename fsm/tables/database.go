@@ -4,6 +4,7 @@ import (
 	"iter"
 	"strconv"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -118,12 +119,12 @@ func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
 // mail delivered since its data-through time, minus the lag and slack. Its site
 // is only a label for administrators.
 type Copy struct {
-	Name       string        `cbor:"1,keyasint" json:"name"`
-	Addr       string        `cbor:"2,keyasint" json:"address"` // starts with lmtp://, lmtps://, smtp:// or maildir:
-	Site       string        `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
-	Lag        mail.Duration `cbor:"4,keyasint,omitempty" json:"lag"`
-	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"` // failover order; lowest first, but zero is last
-	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means use the cluster-wide parameter
+	Name       string         `cbor:"1,keyasint" json:"name"`
+	Addr       directory.Addr `cbor:"2,keyasint" json:"address"` // starts with lmtp://, lmtps://, smtp:// or maildir:
+	Site       string         `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
+	Lag        mail.Duration  `cbor:"4,keyasint,omitempty" json:"lag"`
+	Preference int            `cbor:"5,keyasint,omitempty" json:"preference,omitempty"` // failover order; lowest first, but zero is last
+	Slack      mail.Duration  `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means use the cluster-wide parameter
 	// The copy has all mail delivered before this time. Zero means unknown. The
 	// time can move backward after a restore.
 	//
@@ -140,7 +141,7 @@ type Copy struct {
 
 // Text formats the copy's address and settings as a single line.
 func (c Copy) Text() string {
-	s := c.Addr
+	s := c.Addr.String()
 	add := func(name, value string, isSet bool) {
 		if isSet {
 			s += " " + name + "=" + value

@@ -76,13 +76,12 @@ func (t Tables) HasDefaultRoute() bool {
 	return exists
 }
 
-// RoutedHops returns the next hops that the directory sends mail to, normalized
-// by directory.NextHopKey.
-func (t Tables) RoutedHops() map[string]bool {
-	hops := map[string]bool{}
+// RoutedHops returns the next hops that the directory sends mail to, by key.
+func (t Tables) RoutedHops() map[directory.Addr]bool {
+	hops := map[directory.Addr]bool{}
 	for d := range t.Domains() {
 		for _, hop := range d.NextHops() {
-			hops[directory.NextHopKey(hop)] = true
+			hops[hop.Key()] = true
 		}
 	}
 	return hops
@@ -216,17 +215,17 @@ func (t Tables) Groups() iter.Seq[directory.Group] {
 
 // NextHop returns the settings stored for a next hop, or false if it has none.
 // It normalizes address, but doesn't fall back to the shared "mx:" settings.
-func (t Tables) NextHop(address string) (directory.NextHop, bool) {
-	return t.lookupCache().NextHops.get(address, func() (directory.NextHop, bool) {
-		return load[directory.NextHop](t, directoryKey(dirNextHop).Text(directory.NextHopKey(address)))
+func (t Tables) NextHop(address directory.Addr) (directory.NextHop, bool) {
+	return t.lookupCache().NextHops.get(string(address), func() (directory.NextHop, bool) {
+		return load[directory.NextHop](t, nextHopKey(address.Key()))
 	})
 }
 
 // PutNextHop writes a next hop's settings.
-func (t *Tx) PutNextHop(h directory.NextHop) { t.Put(directoryKey(dirNextHop).Text(h.Key()), h) }
+func (t *Tx) PutNextHop(h directory.NextHop) { t.Put(nextHopKey(h.Key()), h) }
 
 // DeleteNextHop deletes a next hop's settings.
-func (t *Tx) DeleteNextHop(h directory.NextHop) { t.Delete(directoryKey(dirNextHop).Text(h.Key())) }
+func (t *Tx) DeleteNextHop(h directory.NextHop) { t.Delete(nextHopKey(h.Key())) }
 
 // NextHops iterates over the next hops in address order.
 func (t Tables) NextHops() iter.Seq[directory.NextHop] {
@@ -270,3 +269,5 @@ func SenderKey(reversePath string) string {
 // NullSender represents the null reverse-path (RFC 5321 §4.5.5) in a resubmit
 // request's filter.
 const NullSender = "<>"
+
+func nextHopKey(key directory.Addr) Key { return directoryKey(dirNextHop).Text(string(key)) }

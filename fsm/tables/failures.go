@@ -18,20 +18,17 @@ const (
 	// MinStalledMessages is how many messages, to different recipients, must be
 	// failing at a next hop.
 	MinStalledMessages = 3
-	// MinStalledDomains replaces it for AllMXDomains, some of which are always dead.
+	// MinStalledDomains replaces it for directory.AnyMX, some of which are always dead.
 	MinStalledDomains = 5
 	// LongStall is how long a stall must last to be more than greylisting or a restart.
 	LongStall = 15 * time.Minute
 )
 
-// AllMXDomains is the next hop that stands for all recipients' own MX hosts.
-const AllMXDomains = directory.MX + ":"
-
 // HopRecord holds a next hop's recent outcomes. Only mail that has a sender
 // counts as a Failure or a success, because a provider that refuses our senders
 // may still accept the DSNs about their mail.
 type HopRecord struct {
-	NextHop string `cbor:"1,keyasint,omitempty" format:"2"` // from Recipient.RecordedHop
+	NextHop directory.Addr `cbor:"1,keyasint,omitempty" format:"2"` // from Recipient.RecordedHop
 	// Failures lists the first deferrals since any member's last success.
 	Failures []Failure `cbor:"2,keyasint,omitempty" format:"2"`
 	// Members has an element for each member whose mail has been deferred here.
@@ -79,10 +76,10 @@ func (h *HopRecord) Member(id mail.MemberID) *MemberRecord {
 // RecordedHop returns the next hop whose HopRecord covers r, or "" if r isn't
 // relayed. A host that an administrator has named, such as mx:relay.example, is
 // a next hop like any other.
-func (r *Recipient) RecordedHop() string {
-	hop := directory.NextHopKey(r.Destination().NextHop())
-	if a, err := mail.ParseAddress(r.Address); err == nil && hop == AllMXDomains+directory.DomainKey(a.Domain) {
-		return AllMXDomains
+func (r *Recipient) RecordedHop() directory.Addr {
+	hop := directory.HopOf(r.Destination()).Key()
+	if a, err := mail.ParseAddress(r.Address); err == nil && hop == directory.MXOf(directory.DomainKey(a.Domain)) {
+		return directory.AnyMX
 	}
 	return hop
 }
@@ -93,8 +90,8 @@ func (r *Recipient) RecordedHop() string {
 func HopRecords() Key { return Key("lhop/") }
 
 // HopRecord returns a next hop's record, which is empty if it has never deferred mail.
-func (t Tables) HopRecord(nextHop string) HopRecord {
-	h, _ := load[HopRecord](t, HopRecords().Text(nextHop))
+func (t Tables) HopRecord(nextHop directory.Addr) HopRecord {
+	h, _ := load[HopRecord](t, HopRecords().Text(string(nextHop)))
 	h.NextHop = nextHop
 	return h
 }
@@ -103,11 +100,11 @@ func (t Tables) HopRecord(nextHop string) HopRecord {
 func (t Tables) AllHopRecords() iter.Seq[HopRecord] { return Rows[HopRecord](t, HopRecords()) }
 
 // PutHopRecord writes h.
-func (t *Tx) PutHopRecord(h HopRecord) { t.Put(HopRecords().Text(h.NextHop), h) }
+func (t *Tx) PutHopRecord(h HopRecord) { t.Put(HopRecords().Text(string(h.NextHop)), h) }
 
 // FailingReply returns the last reply for f's recipient, or nil if we're no longer
 // trying to deliver it to nextHop.
-func (t Tables) FailingReply(nextHop string, f Failure) *mail.Reply {
+func (t Tables) FailingReply(nextHop directory.Addr, f Failure) *mail.Reply {
 	m, ok := t.Message(f.ID)
 	if !ok || m.Suspension != nil || f.Index >= len(m.Recipients) {
 		return nil
@@ -172,7 +169,7 @@ func (t Tables) stillFailing(h HopRecord, failures []Failure) (current []Failure
 
 // MinFailures returns how many failures make a stall.
 func (h *HopRecord) MinFailures() int {
-	if h.NextHop == AllMXDomains {
+	if h.NextHop == directory.AnyMX {
 		return MinStalledDomains
 	}
 	return MinStalledMessages

@@ -3,7 +3,6 @@ package tables
 import (
 	"iter"
 	"slices"
-	"strings"
 
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -18,7 +17,7 @@ type Recipient struct {
 	Address     string         `cbor:"1,keyasint"`
 	Original    string         `cbor:"2,keyasint,omitempty"` // envelope recipient, if different from Address
 	Database    string         `cbor:"3,keyasint,omitempty"` // mailbox database, for a local recipient
-	NextHop     string         `cbor:"4,keyasint,omitempty"` // next hop, for an external recipient
+	NextHop     directory.Addr `cbor:"4,keyasint,omitempty"` // next hop, for an external recipient
 	State       RecipientState `cbor:"5,keyasint,omitempty"`
 	Attempts    int            `cbor:"6,keyasint,omitempty"`
 	NextAttempt mail.Time      `cbor:"7,keyasint,omitempty"` // when the next attempt is due, if Pending
@@ -200,7 +199,7 @@ func (t Tables) BaseAddresses(r *Recipient) (address, original string) {
 		// suffix, so each address is a separate mailbox. An unknown database is
 		// the zero value, which has no active copy.
 		d, _ := t.SharedDatabase(r.Database)
-		if c := d.ActiveCopy(); c != nil && strings.HasPrefix(c.Addr, "maildir:") {
+		if c := d.ActiveCopy(); c != nil && c.Addr.IsMaildir() {
 			return "", ""
 		}
 	}
@@ -222,7 +221,7 @@ func (r *Recipient) Destination() mail.QueueKey {
 	case r.Database != "":
 		return mail.QueueDatabase.Key(r.Database)
 	case r.NextHop != "":
-		return mail.QueueRelay.Key(r.NextHop)
+		return r.NextHop.Queue()
 	default: // no destination, so the attempt will just report a failure
 		return mail.FailQueue
 	}
@@ -248,7 +247,7 @@ func (m *Message) Unrouted() bool {
 // a special queue such as mail.FailQueue, which has neither.
 func (r *Recipient) SetDestination(queue mail.QueueKey) {
 	if queue.Kind() != "" {
-		r.Database, r.NextHop = queue.Database(), queue.NextHop()
+		r.Database, r.NextHop = queue.Database(), directory.HopOf(queue)
 	}
 }
 

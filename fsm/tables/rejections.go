@@ -20,9 +20,9 @@ const (
 // RejectionRun records a smart host's rejections since it last accepted mail
 // from any member. Mail with the null sender neither extends nor ends it.
 type RejectionRun struct {
-	NextHop string     `cbor:"1,keyasint"` // normalized by directory.NextHopKey
-	Since   mail.Time  `cbor:"2,keyasint"` // first rejection
-	Reply   mail.Reply `cbor:"3,keyasint"` // latest rejection
+	NextHop directory.Addr `cbor:"1,keyasint"` // normalized by directory.Addr.Key
+	Since   mail.Time      `cbor:"2,keyasint"` // first rejection
+	Reply   mail.Reply     `cbor:"3,keyasint"` // latest rejection
 	// Recipients lists the first MinRejections recipients, so that none is
 	// counted twice.
 	Recipients []RejectedRecipient `cbor:"4,keyasint,omitempty"`
@@ -40,10 +40,10 @@ func (r *RejectionRun) RejectsAll() bool {
 	return r.Account >= MinAccountRejections || len(r.Recipients) >= MinRejections
 }
 
-func rejectionsKey(nextHop string) Key { return Tab(tabRejections).Text(directory.NextHopKey(nextHop)) }
+func rejectionsKey(nextHop directory.Addr) Key { return Tab(tabRejections).Text(string(nextHop.Key())) }
 
 // RejectionRun returns a next hop's run, if it has one.
-func (t Tables) RejectionRun(nextHop string) (RejectionRun, bool) {
+func (t Tables) RejectionRun(nextHop directory.Addr) (RejectionRun, bool) {
 	return load[RejectionRun](t, rejectionsKey(nextHop))
 }
 
@@ -57,4 +57,4 @@ func (t Tables) RejectionRuns() iter.Seq[RejectionRun] {
 func (t *Tx) PutRejectionRun(r RejectionRun) { t.Put(rejectionsKey(r.NextHop), r) }
 
 // DeleteRejectionRun deletes a next hop's run.
-func (t *Tx) DeleteRejectionRun(nextHop string) { t.Delete(rejectionsKey(nextHop)) }
+func (t *Tx) DeleteRejectionRun(nextHop directory.Addr) { t.Delete(rejectionsKey(nextHop)) }

@@ -3,6 +3,7 @@ package tables
 import (
 	"slices"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -17,7 +18,7 @@ import (
 // what this copy had when the run started.
 type Replication struct {
 	Copy       string          `cbor:"1,keyasint"`
-	Addr       string          `cbor:"2,keyasint"`
+	Addr       directory.Addr  `cbor:"2,keyasint"`
 	ReportedAt mail.Time       `cbor:"3,keyasint,omitempty"` // time of the last report, or zero
 	Failures   int             `cbor:"4,keyasint,omitempty"` // number of failed mailboxes in the last report
 	Failed     []FailedMailbox `cbor:"5,keyasint,omitempty"` // the first few of those mailboxes

@@ -3,6 +3,7 @@ package tables
 import (
 	"slices"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -18,11 +19,11 @@ import (
 
 // ServerRecord holds the latest report from the server that hosts a database copy.
 type ServerRecord struct {
-	Copy       string        `cbor:"1,keyasint"`
-	Addr       string        `cbor:"2,keyasint"` // the copy's address at the time of the report
-	Member     mail.MemberID `cbor:"3,keyasint"` // member running on the server
-	ReportedAt mail.Time     `cbor:"4,keyasint"`
-	Report     ServerReport  `cbor:"5,keyasint"`
+	Copy       string         `cbor:"1,keyasint"`
+	Addr       directory.Addr `cbor:"2,keyasint"` // the copy's address at the time of the report
+	Member     mail.MemberID  `cbor:"3,keyasint"` // member running on the server
+	ReportedAt mail.Time      `cbor:"4,keyasint"`
+	Report     ServerReport   `cbor:"5,keyasint"`
 	// UsersSince is when Report.Users took its current value. A long gap
 	// between reports also resets it.
 	UsersSince mail.Time `cbor:"6,keyasint,omitempty"`

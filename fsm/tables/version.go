@@ -25,7 +25,7 @@ func (t Tables) VersionOf(kind ops.Object, name string) uint64 {
 	case ops.Group:
 		settings, _ = t.Group(directory.AddressKey(name), directory.CurrentVersion)
 	case ops.NextHop:
-		settings, _ = t.NextHop(name)
+		settings, _ = t.NextHop(directory.Addr(name))
 	case ops.Database:
 		d, _ := t.Database(name)
 		for i := range d.Copies {

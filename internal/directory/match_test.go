@@ -89,7 +89,7 @@ func TestPendingRecipientIsNotExpandedAgain(t *testing.T) {
 		"two@corp.example":    "",
 		"gone@backup.example": "smtp://primary:25",
 	} {
-		if r, _ := Relocate(site(), address, true); r.Database+r.NextHop != want {
+		if r, _ := Relocate(site(), address, true); r.Database+r.NextHop.String() != want {
 			t.Errorf("%s: got %+v, want %q", address, r, want)
 		}
 	}

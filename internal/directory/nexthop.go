@@ -6,8 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"net"
-	"net/netip"
 	"net/url"
 	"slices"
 	"strconv"
@@ -20,11 +18,6 @@ import (
 // next hop, such as TLS and authentication, and rejects contradictory or unsafe
 // combinations. The same settings are used to connect to a database copy.
 
-// MX is the scheme for next hops that are resolved through MX records.
-// "mx:example.org" uses that domain's records, and a bare "mx:" uses those of
-// the recipient's domain.
-const MX = "mx"
-
 // NextHop holds the connection settings for a next hop or database copy. They
 // apply to every domain and copy that uses the address, and to mail that is
 // already queued.
@@ -33,7 +26,7 @@ type NextHop struct {
 	// or "mx:DOMAIN". A bare "mx:" covers all domains that have no settings of
 	// their own. An SMTP address can end in #LABEL, which gives the same server
 	// a separate queue and separate settings.
-	Address string    `cbor:"1,keyasint" json:"address"`
+	Address Addr      `cbor:"1,keyasint" json:"address"`
 	TLS     TLSPolicy `cbor:"2,keyasint,omitempty" json:"tls,omitempty"` // if unset, depends on the scheme and the other settings
 	// CA holds the trusted root certificates in PEM format. If set, it replaces
 	// the host's trust store.
@@ -71,7 +64,7 @@ type NextHop struct {
 	RetryRejected bool `cbor:"14,keyasint,omitempty" json:"retry_rejected,omitempty"`
 	// Fallback is the address of a smart host that takes the mail if we can't
 	// connect or log in to this one. Its own Fallback is ignored.
-	Fallback string `cbor:"15,keyasint,omitempty" json:"fallback,omitempty"`
+	Fallback Addr `cbor:"15,keyasint,omitempty" json:"fallback,omitempty"`
 }
 
 // Settings formats h for display, using the names of the command-line options.
@@ -102,7 +95,7 @@ func (h NextHop) Settings() string {
 		{"rate=", h.Rate, h.Rate != ""},
 		{"connections-max=", strconv.Itoa(h.MaxConnections), h.MaxConnections != 0},
 		{"retry-rejected", "", h.RetryRejected},
-		{"fallback=", h.Fallback, h.Fallback != ""},
+		{"fallback=", h.Fallback.String(), h.Fallback != ""},
 	} {
 		if option.isSet {
 			s = append(s, option.name+option.value)
@@ -148,41 +141,11 @@ func (p *TLSPolicy) UnmarshalText(b []byte) error {
 	return fmt.Errorf("tls: %q is not one of off, may, required or verified (dane is not supported)", b)
 }
 
-// defaultPorts maps each scheme to its default port.
-var defaultPorts = map[string]string{"smtp": "25", "smtps": "465", "lmtp": "24", "lmtps": "24"}
-
-// NextHopKey normalizes a next hop address for use as a directory key, by
-// lowercasing the host and adding the default port if needed. An unrecognized
-// address is returned unchanged.
-func NextHopKey(address string) string {
-	if domain, ok := strings.CutPrefix(address, MX+":"); ok {
-		return MX + ":" + DomainKey(domain)
-	}
-	u, err := url.Parse(address)
-	if err != nil || u.Host == "" || defaultPorts[u.Scheme] == "" {
-		return address
-	}
-	port := cmp.Or(u.Port(), defaultPorts[u.Scheme])
-	key := u.Scheme + "://" + net.JoinHostPort(strings.ToLower(u.Hostname()), port)
-	if u.Fragment != "" {
-		key += "#" + u.Fragment
-	}
-	return key
-}
-
 // Key returns the directory key for h.
-func (h NextHop) Key() string { return NextHopKey(h.Address) }
-
-func (h NextHop) scheme() string { s, _, _ := strings.Cut(h.Address, ":"); return s }
+func (h NextHop) Key() Addr { return h.Address.Key() }
 
 // IsLimited reports whether h has a limit on its rate or connections.
 func (h NextHop) IsLimited() bool { return h.Rate != "" || h.MaxConnections != 0 }
-
-func (h NextHop) isSMTP() bool { return slices.Contains(relayScheme.names, h.scheme()) }
-
-// ImplicitTLS reports whether connections start with a TLS handshake rather
-// than using STARTTLS (RFC 8314 §3).
-func (h NextHop) ImplicitTLS() bool { return h.scheme() == "smtps" || h.scheme() == "lmtps" }
 
 // Policy returns the effective TLS policy. If h.TLS is unset, the default is:
 //
@@ -193,22 +156,12 @@ func (h NextHop) Policy() TLSPolicy {
 	switch {
 	case h.TLS != 0:
 		return h.TLS
-	case h.Credential != "" || h.CA != "" || h.TLSName != "" || h.ImplicitTLS():
+	case h.Credential != "" || h.CA != "" || h.TLSName != "" || h.Address.ImplicitTLS():
 		return TLSVerified
-	case h.scheme() == "lmtp" && h.isLocal():
+	case h.Address.IsLMTP() && (h.Address.IsLoopback() || h.Address.Hostname() == ""):
 		return TLSOff
 	}
 	return TLSMay
-}
-
-// isLocal reports whether h is a Unix socket, a loopback address or localhost.
-func (h NextHop) isLocal() bool {
-	u, err := url.Parse(h.Address)
-	if err != nil {
-		return false
-	}
-	ip, _ := netip.ParseAddr(u.Hostname())
-	return u.Host == "" || ip.IsLoopback() || strings.EqualFold(u.Hostname(), "localhost")
 }
 
 // maxCASize is the maximum length of NextHop.CA, in bytes.
@@ -231,23 +184,23 @@ func (h NextHop) Validate() error {
 		return fmt.Errorf("ip_version: must be 4 or 6, got %d", h.IPVersion)
 	case h.MaxRecipients < 0 || h.MaxMessages < 0 || h.MaxConnections < 0:
 		return errors.New("recipients_max, messages_max and connections_max: must not be negative")
-	case h.IsLimited() && !h.isSMTP():
+	case h.IsLimited() && !h.Address.IsSMTP():
 		return errors.New("rate and connections_max: only valid for a smart host (smtp:// or smtps://)")
 	case h.HELOName != "" && (!isValidDomain(h.HELOName) || !strings.Contains(h.HELOName, ".")):
 		return fmt.Errorf("helo-name: %q is not a fully qualified hostname such as mx1.example.org", h.HELOName)
 	case int(policy) >= len(tlsPolicies):
 		return fmt.Errorf("tls: unknown policy %d", policy)
-	case h.ImplicitTLS() && policy < TLSRequired:
-		return fmt.Errorf("tls: %s uses implicit TLS, so the policy must be \"required\" or \"verified\"", h.scheme())
+	case h.Address.ImplicitTLS() && policy < TLSRequired:
+		return fmt.Errorf("tls: %s uses implicit TLS, so the policy must be \"required\" or \"verified\"", h.Address.Scheme())
 	case (h.CA != "" || h.TLSName != "") && policy != TLSVerified:
 		return errors.New("tls: the policy must be \"verified\" to use a CA or TLS name")
 	case len(h.CA) > maxCASize || h.CA != "" && !strings.HasPrefix(h.CA, "-----BEGIN CERTIFICATE-----"):
 		return fmt.Errorf("ca: expected PEM certificates of at most %d bytes", maxCASize)
 	case h.TLSName != "" && !isValidDomain(h.TLSName):
 		return fmt.Errorf("tls_name: %q is not a valid hostname", h.TLSName)
-	case h.RetryRejected && h.scheme() == MX:
+	case h.RetryRejected && h.Address.IsMX():
 		return errors.New("retry_rejected: requires a specific server and cannot be used with MX lookups")
-	case h.Credential != "" && h.scheme() == MX:
+	case h.Credential != "" && h.Address.IsMX():
 		return errors.New("credential: requires a specific server and cannot be used with MX lookups")
 	case h.Credential != "" && policy < TLSRequired:
 		return errors.New("tls: the policy must be \"required\" or \"verified\" to send a password")
@@ -258,13 +211,12 @@ func (h NextHop) Validate() error {
 }
 
 func (h NextHop) checkFallback() error {
-	fallback := NextHop{Address: h.Fallback}
 	switch {
 	case h.Fallback == "":
 		return nil
-	case !h.isSMTP() || !fallback.isSMTP():
+	case !h.Address.IsSMTP() || !h.Fallback.IsSMTP():
 		return errors.New("the next hop and its fallback must both be smart hosts (smtp:// or smtps://)")
-	case fallback.Key() == h.Key():
+	case h.Fallback.Key() == h.Key():
 		return errors.New("must differ from the next hop itself")
 	}
 	return checkHopAddress(h.Fallback, relayScheme)
@@ -286,15 +238,18 @@ var (
 
 // checkHopAddress checks that s is either an mx: address or a server URL with
 // an allowed scheme and, for SMTP, an optional label.
-func checkHopAddress(s string, allowed hopSchemes) error {
-	if domain, ok := strings.CutPrefix(s, MX+":"); ok {
-		if domain != "" && !isValidDomain(domain) {
-			return fmt.Errorf("mx:%s: %q is not a domain name", domain, domain)
+func checkHopAddress(s Addr, allowed hopSchemes) error {
+	if s.IsMX() {
+		if domain := s.Target(); domain != "" && !isValidDomain(domain) {
+			return fmt.Errorf("%s: %q is not a domain name", s, Addr(domain))
 		}
 		return nil
 	}
+	if strings.ContainsAny(string(s), "@?") {
+		return fmt.Errorf("%q must not contain a login or query; to log in, give the next hop a credential", s)
+	}
 
-	server, label, hasLabel := strings.Cut(s, "#")
+	server, label, hasLabel := strings.Cut(string(s), "#")
 	u, err := url.Parse(server)
 	if err != nil || !slices.Contains(allowed.names, u.Scheme) || !isHostOnly(u) {
 		return fmt.Errorf("%q does not match %s, mx: or mx:DOMAIN", s, allowed.text)
@@ -320,9 +275,9 @@ func isHostOnly(u *url.URL) bool {
 // nextHopFor returns the next hop for a recipient in d. With MX routing, each
 // target domain gets its own next hop, and therefore its own queue, so a slow
 // domain can't delay the others.
-func (d Domain) nextHopFor(a mail.Address) string {
-	if domain, ok := strings.CutPrefix(d.NextHop, MX+":"); ok {
-		return MX + ":" + DomainKey(cmp.Or(domain, a.Domain))
+func (d Domain) nextHopFor(a mail.Address) Addr {
+	if d.NextHop.IsMX() {
+		return MXOf(DomainKey(cmp.Or(d.NextHop.Target(), a.Domain)))
 	}
 	return d.NextHop
 }

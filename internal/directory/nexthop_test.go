@@ -5,18 +5,6 @@ import (
 	"testing"
 )
 
-func TestNextHopKey(t *testing.T) {
-	for address, want := range map[string]string{
-		"smtp://Hop.example": "smtp://hop.example:25", "smtps://hop.example": "smtps://hop.example:465", "lmtp://[::1]": "lmtp://[::1]:24",
-		"lmtp://10.0.0.1:24": "lmtp://10.0.0.1:24", "mx:": "mx:", "mx:Stra\u00dfe.example": "mx:xn--strae-oqa.example", "maildir:/X": "maildir:/X",
-		"smtp://Hop.example#news": "smtp://hop.example:25#news",
-	} {
-		if got := NextHopKey(address); got != want || NextHopKey(got) != got {
-			t.Errorf("%s: %s, want %s", address, got, want)
-		}
-	}
-}
-
 func TestDefaultTLSPolicy(t *testing.T) {
 	for _, c := range []struct {
 		hop  NextHop

@@ -99,7 +99,7 @@ type Domain struct {
 	// smtps://host:port, mx:DOMAIN for that domain's MX hosts, or a bare mx:
 	// for those of the recipient's domain. A next hop entry in the directory
 	// may hold connection settings for this address.
-	NextHop string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
+	NextHop Addr `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
 	// Verify checks unlisted recipients with the mailbox server or next hop, so
 	// that they don't have to be added to the directory.
 	Verify bool `cbor:"6,keyasint,omitempty" json:"verify,omitempty"`
@@ -181,7 +181,7 @@ func (d Domain) Validate() error {
 		if d.Database != "" {
 			return errors.New("database: not allowed for a relay domain")
 		}
-		if d.Verify && (d.Name == DefaultRoute || strings.HasPrefix(d.NextHop, MX+":")) {
+		if d.Verify && (d.Name == DefaultRoute || d.NextHop.IsMX()) {
 			return errors.New("verify: requires a next hop with an explicit address, " +
 				"because third-party mail servers may block hosts that probe for recipients")
 		}

@@ -35,11 +35,11 @@ const CurrentVersion = 0
 
 // SingleHop is a Lookup that relays all mail to the given next hop. It has no
 // mailboxes or groups.
-type SingleHop string
+type SingleHop Addr
 
 // Domain implements Lookup.
 func (h SingleHop) Domain(key string) (Domain, bool) {
-	return Domain{Name: DefaultRoute, Kind: Relay, NextHop: string(h)}, key == DefaultRoute
+	return Domain{Name: DefaultRoute, Kind: Relay, NextHop: Addr(h)}, key == DefaultRoute
 }
 
 // Mailbox implements Lookup.
@@ -71,7 +71,7 @@ type Resolved struct {
 	Database       string      // for ToMailbox
 	Detail         string      // for ToMailbox: subaddress suffix such as "+shop", unless Address already includes it
 	IsSubaddress   bool        // Address itself includes a detail; see ForResolved
-	NextHop        string      // for ToRelay
+	NextHop        Addr        // for ToRelay
 	HasDomainRoute bool        // for ToRelay: NextHop comes from a listed domain, not the default route
 	Reply          *mail.Reply // for Failed: the reason
 	Via            []string    // up to 16 groups that Address was expanded from, outermost first; read-only
@@ -155,7 +155,10 @@ func ResolveOne(l Lookup, address string) (Resolved, bool) {
 // was already being rejected.
 func IsMoved(before, after Lookup, address string) bool {
 	const mayRelay, limit = true, 1000 // only sample the first members of a large group
-	type destination struct{ recipient, database, nextHop string }
+	type destination struct {
+		recipient, database string
+		nextHop             Addr
+	}
 
 	destinations := map[destination]bool{}
 	old, _ := Resolve(before, []string{address}, mayRelay, limit)

@@ -79,7 +79,7 @@ func example() *tables {
 
 // text formats a recipient on one line: original > groups > address kind destination.
 func text(r Resolved) string {
-	where := r.Database + r.NextHop
+	where := r.Database + r.NextHop.String()
 	if r.Kind == Failed {
 		where = r.Reply.Enhanced
 	}
@@ -353,7 +353,7 @@ func TestNeedsVerification(t *testing.T) {
 		}
 		got := ""
 		if r, ok := NeedsVerification(l, a); ok {
-			got = r.Address + " " + r.Database + r.NextHop
+			got = r.Address + " " + r.Database + r.NextHop.String()
 		}
 		if got != want {
 			t.Errorf("%s: got %q, want %q", address, got, want)

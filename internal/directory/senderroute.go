@@ -15,7 +15,7 @@ type SenderRoute struct {
 	// Sender is an address, or @DOMAIN for all of a domain's other addresses. The
 	// directory stores it in the form that [SenderKey] returns.
 	Sender  string `cbor:"1,keyasint" json:"sender"`
-	NextHop string `cbor:"2,keyasint" json:"next_hop"` // same syntax as Domain.NextHop
+	NextHop Addr   `cbor:"2,keyasint" json:"next_hop"` // same syntax as Domain.NextHop
 }
 
 // maxSenderRoutes bounds the search for a sender's route, which is repeated
@@ -64,11 +64,11 @@ func (l senderLookup) Domain(key string) (Domain, bool) {
 }
 
 // NextHops returns all the next hops that d's mail can be routed to.
-func (d Domain) NextHops() []string {
+func (d Domain) NextHops() []Addr {
 	if d.Kind != Relay {
 		return nil
 	}
-	hops := []string{d.NextHop}
+	hops := []Addr{d.NextHop}
 	for _, r := range d.SenderRoutes {
 		hops = append(hops, r.NextHop)
 	}

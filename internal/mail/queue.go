@@ -71,15 +71,6 @@ func (k QueueKey) Database() string {
 	return k.Name()
 }
 
-// NextHop returns the next hop that the queue delivers to, or "" if it isn't a
-// relay queue.
-func (k QueueKey) NextHop() string {
-	if k.Kind() != QueueRelay {
-		return ""
-	}
-	return k.Name()
-}
-
 // Covers reports whether suspending k also suspends queue. Suspending a
 // database's queue for new mail suspends its resubmit queue too.
 func (k QueueKey) Covers(queue QueueKey) bool {

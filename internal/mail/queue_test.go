@@ -4,17 +4,17 @@ import "testing"
 
 func TestQueueKey(t *testing.T) {
 	for _, c := range []struct {
-		key               QueueKey
-		kind              QueueKind
-		database, nextHop string
+		key            QueueKey
+		kind           QueueKind
+		database, name string
 	}{
-		{key: "db/DB1", kind: QueueDatabase, database: "DB1"},
-		{key: "resubmit/DB1", kind: QueueResubmit, database: "DB1"},
-		{key: "relay/smtp://mx:25", kind: QueueRelay, nextHop: "smtp://mx:25"},
+		{key: "db/DB1", kind: QueueDatabase, database: "DB1", name: "DB1"},
+		{key: "resubmit/DB1", kind: QueueResubmit, database: "DB1", name: "DB1"},
+		{key: "relay/smtp://mx:25", kind: QueueRelay, name: "smtp://mx:25"},
 		{key: FailQueue},
 	} {
-		if c.key.Kind() != c.kind || c.key.Database() != c.database || c.key.NextHop() != c.nextHop {
-			t.Errorf("%s: kind %q, database %q, next hop %q", c.key, c.key.Kind(), c.key.Database(), c.key.NextHop())
+		if c.key.Kind() != c.kind || c.key.Database() != c.database || c.key.Name() != c.name {
+			t.Errorf("%s: kind %q, database %q, name %q", c.key, c.key.Kind(), c.key.Database(), c.key.Name())
 		}
 		if !EveryQueue.Covers(c.key) || !c.key.Covers(c.key) {
 			t.Errorf("%s cannot be suspended", c.key)

@@ -76,7 +76,7 @@ var importTable = []struct {
 	},
 	{
 		pkg:  "resubmit/activemanager",
-		only: []string{"resubmit/activemanager", "internal/await", "internal/mail", "internal/pressure"},
+		only: []string{"resubmit/activemanager", "internal/await", "internal/directory", "internal/mail", "internal/pressure"},
 		why:  "needs only the members' reports and a way to propose changes",
 	},
 	{pkg: "store/backup", not: []string{raft}, only: []string{"internal/mail"}, why: "a file format that does not interpret its content"},

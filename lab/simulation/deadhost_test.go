@@ -9,6 +9,7 @@ import (
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 	"mailraft/lab/internal/shape"
@@ -205,8 +206,8 @@ func newSite(t *testing.T, o Options, activeLeads bool) *site {
 		s.active, s.passive = s.passive, s.active
 	}
 	copies := []tables.Copy{
-		{Name: s.active.name, Addr: "lmtp://" + s.active.name + copySuffix},
-		{Name: s.passive.name, Addr: "lmtp://" + s.passive.name + copySuffix},
+		{Name: s.active.name, Addr: directory.Addr("lmtp://" + s.active.name + copySuffix)},
+		{Name: s.passive.name, Addr: directory.Addr("lmtp://" + s.passive.name + copySuffix)},
 	}
 	s.apply(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: siteDatabase, Copies: copies})
 	for _, m := range s.machines[:2] {

@@ -190,12 +190,9 @@ func (o Options) requestHostOp(ctx context.Context, op ops.Op, reason string) (c
 	if err != nil {
 		return change, err
 	}
-	copyURL, err := url.Parse(place.Database.LookupCopy(place.Servers.Self().Copy).Addr)
-	if err != nil {
-		return change, err
-	}
+	host := place.Database.LookupCopy(place.Servers.Self().Copy).Addr.Hostname()
 
 	req := api.HostRequest{Reason: reason}
-	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(copyURL.Hostname())+"/"+string(op), nil /* query */, req, &change)
+	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(host)+"/"+string(op), nil /* query */, req, &change)
 	return change, err
 }

@@ -3,7 +3,6 @@ package hostconfig
 import (
 	"context"
 	"net"
-	"net/url"
 	"slices"
 
 	"mailraft/admin/api"
@@ -34,12 +33,11 @@ func FindPlacement(ctx context.Context, status api.Status, member string) (p Pla
 	for _, db := range status.Databases {
 		p = Placement{Database: db}
 		for _, c := range db.Copies {
-			u, err := url.Parse(c.Addr)
-			if err != nil {
-				continue // a Maildir path rather than a server's URL
+			if c.Addr.IsMaildir() {
+				continue
 			}
 
-			addrs, _ := net.DefaultResolver.LookupHost(ctx, u.Hostname()) // an unresolvable copy matches no member
+			addrs, _ := net.DefaultResolver.LookupHost(ctx, c.Addr.Hostname()) // an unresolvable copy matches no member
 			for _, m := range members {
 				switch addr, _, _ := net.SplitHostPort(m.Address); {
 				// Skip members that aren't on this copy's host.

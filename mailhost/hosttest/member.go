@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/system"
 	"mailraft/member/config"
 )
@@ -87,8 +88,8 @@ func (m *Member) Start(smtpListen string) {
 // peer and copy "b" on this host. active names the active copy.
 func (m *Member) AddDatabase(active string) {
 	m.Status.Databases = []api.Database{{Name: "DB1", Active: active, Copies: []api.DatabaseCopy{
-		{Name: "a", Addr: "lmtp://" + net.JoinHostPort(PeerAddr, "24")},
-		{Name: "b", Addr: "lmtp://" + net.JoinHostPort(Addr, "24")},
+		{Name: "a", Addr: directory.Addr("lmtp://" + net.JoinHostPort(PeerAddr, "24"))},
+		{Name: "b", Addr: directory.Addr("lmtp://" + net.JoinHostPort(Addr, "24"))},
 	}}}
 }
 

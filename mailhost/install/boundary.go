@@ -66,8 +66,8 @@ func (h *host) addDatabase() error {
 
 // lmtpURL returns the address at which the members deliver to s. Both servers
 // use the same port, which is part of the pairing.
-func (h *host) lmtpURL(s hostconfig.Server) string {
-	return "lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.dovecot.LMTPPort))
+func (h *host) lmtpURL(s hostconfig.Server) directory.Addr {
+	return directory.Addr("lmtp://" + net.JoinHostPort(s.Addr, strconv.Itoa(h.dovecot.LMTPPort)))
 }
 
 // deliverOneRecipientAtATime makes the members deliver to both Dovecot servers one
@@ -96,25 +96,25 @@ func (h *host) deliverOneRecipientAtATime() error {
 
 // copyNextHopSettings copies the next-hop settings, if any, from a server's old address
 // to its new one.
-func (h *host) copyNextHopSettings(from, to string) error {
+func (h *host) copyNextHopSettings(from, to directory.Addr) error {
 	hop, found, err := h.readNextHop(from)
 	if err != nil || !found || from == to {
 		return err
 	}
 	hop.Address = to
-	return h.changeBoundary("copy settings from "+from+" to "+to, "/v1/directory", &api.DirectoryRequest{NextHops: []api.NextHop{hop}})
+	return h.changeBoundary(string("copy settings from "+from+" to "+to), "/v1/directory", &api.DirectoryRequest{NextHops: []api.NextHop{hop}})
 }
 
 // readNextHop returns the next-hop settings for addr, which control how the
 // members deliver to that address. If there are none, it returns the defaults
 // with found set to false.
-func (h *host) readNextHop(addr string) (hop api.NextHop, found bool, err error) {
+func (h *host) readNextHop(addr directory.Addr) (hop api.NextHop, found bool, err error) {
 	var all api.List[api.NextHop]
 	if err := h.Member.Get(h.ctx, "/v1/next-hops", nil /* query */, &all); err != nil {
 		return hop, false, fmt.Errorf("cannot read next-hop settings for %s: %w", addr, err)
 	}
 	for _, known := range all.Items {
-		if strings.EqualFold(known.Address, addr) {
+		if known.Key() == addr.Key() {
 			return known, true, nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/system"
 	"mailraft/mailhost/doveadm"
@@ -175,7 +176,7 @@ func TestGoldenRejections(t *testing.T) {
 	refuse("disconnect the active server first", func() error { return Disconnect(ctx, s.options) })
 
 	s.member.Status.Members[1].Address = net.JoinHostPort(spareAddr, "8025")
-	s.member.Status.Databases[0].Copies[0].Addr = "lmtp://" + net.JoinHostPort(spareAddr, "24")
+	s.member.Status.Databases[0].Copies[0].Addr = directory.Addr("lmtp://" + net.JoinHostPort(spareAddr, "24"))
 	refuse("connect after the boundary has moved the other server", connect)
 	hosttest.Compare(t, "refusals", all)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/hostconfig"
 	"mailraft/mailhost/hosttest"
@@ -43,7 +44,7 @@ func TestConfirmedMoveKeepsASeparateReplicationAddress(t *testing.T) {
 
 func TestConfirmedMoveKeepsNextHopSettings(t *testing.T) {
 	s := newJoinedServer(t, "b")
-	s.member.NextHops = []api.NextHop{{Address: "lmtp://" + net.JoinHostPort(hosttest.PeerAddr, "24"), MaxRecipients: 77}}
+	s.member.NextHops = []api.NextHop{{Address: directory.Addr("lmtp://" + net.JoinHostPort(hosttest.PeerAddr, "24")), MaxRecipients: 77}}
 
 	s.confirmPeerMove(t)
 
@@ -82,7 +83,7 @@ func TestMoveCannotBeConfirmedBeforeTheCopyHasMoved(t *testing.T) {
 // the matching --confirm value.
 func (s *testServer) movePeer(addr string) {
 	s.member.Status.Members[1].Address = net.JoinHostPort(addr, "8025")
-	s.member.Status.Databases[0].Copies[0].Addr = "lmtp://" + net.JoinHostPort(addr, "24")
+	s.member.Status.Databases[0].Copies[0].Addr = directory.Addr("lmtp://" + net.JoinHostPort(addr, "24"))
 	s.options.Confirmations = []string{hosttest.Addr, addr}
 }
 

@@ -48,7 +48,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 	// Build one attempt per destination, identified by its queue key even
 	// though nothing is queued.
 	attempts := map[mail.QueueKey]*deliver.Attempt{}
-	fallbacks := map[mail.QueueKey]string{}
+	fallbacks := map[mail.QueueKey]directory.Addr{}
 	var replies []string
 	var errs []error
 	signed := m.sign(text)
@@ -72,7 +72,7 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 			}
 			attempts[key] = m.newDirectAttempt(destination, to, signed)
 			attempts[key].AlertSender = deliver.AlertSender{Name: senderName, Address: v.Params().AlertSender}
-			if hop, ok := v.NextHop(key.NextHop()); ok {
+			if hop, ok := v.NextHop(directory.HopOf(key)); ok {
 				fallbacks[key] = hop.Fallback
 			}
 		}
@@ -125,27 +125,26 @@ func queueKey(r directory.Resolved) mail.QueueKey {
 	if r.Kind == directory.ToMailbox {
 		return mail.QueueDatabase.Key(r.Database)
 	}
-	return mail.QueueRelay.Key(r.NextHop)
+	return r.NextHop.Queue()
 }
 
 // UsesServer reports whether alerts are currently emailed to the server at addr,
 // either directly or as a fallback.
-func UsesServer(v *tables.View, addr string) bool {
+func UsesServer(v *tables.View, addr directory.Addr) bool {
 	to := v.Params().AlertAddress
 	return to != "" && slices.ContainsFunc(resolve(v, to), func(r directory.Resolved) bool {
 		destination, _ := queue.ResolveDestination(v, queueKey(r))
-		hop, _ := v.NextHop(destination.Key.NextHop())
-		key := directory.NextHopKey(addr)
-		return directory.NextHopKey(destination.Addr) == key || directory.NextHopKey(hop.Fallback) == key
+		hop, _ := v.NextHop(directory.HopOf(destination.Key))
+		key := addr.Key()
+		return destination.Addr.Key() == key || hop.Fallback.Key() == key
 	})
 }
 
 // deliver runs a. If its server can't be reached and fallback isn't empty, it
 // redirects a there.
-func (m *Mailer) deliver(ctx context.Context, a *deliver.Attempt, fallback string) []deliver.RecipientResult {
-	scheme, _, _ := strings.Cut(a.Destination.Addr, ":")
+func (m *Mailer) deliver(ctx context.Context, a *deliver.Attempt, fallback directory.Addr) []deliver.RecipientResult {
 	if fallback == "" {
-		return m.Transports[scheme].Deliver(ctx, a)
+		return m.Transports[a.Destination.Addr.Scheme()].Deliver(ctx, a)
 	}
 
 	first, cancel := context.WithTimeout(ctx, SendTimeout/2) // a server that hangs must leave time for the fallback

@@ -102,7 +102,7 @@ func TestAlertUsesFallback(t *testing.T) {
 type hungHost string
 
 func (addr hungHost) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
-	if a.Destination.Addr == string(addr) {
+	if a.Destination.Addr == directory.Addr(addr) {
 		<-ctx.Done()
 	}
 	if ctx.Err() != nil {

@@ -5,6 +5,7 @@ import (
 
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/store/state"
 
@@ -33,7 +34,7 @@ func TestDetectorFindsCopyOnMemberHost(t *testing.T) {
 		tx.PutBoundary(tables.Boundary{Voters: []mail.MemberID{1, 2}})
 		tx.PutMember(tables.Member{ID: 1, Name: "m1", Addr: "other:7000"})
 		tx.PutMember(tables.Member{ID: 2, Name: "m2", Addr: tt.member})
-		tx.PutDatabase(tables.Database{Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: tt.copy}, {Name: "b", Addr: "maildir:/b"}}})
+		tx.PutDatabase(tables.Database{Name: "DB1", Copies: []tables.Copy{{Name: "a", Addr: directory.Addr(tt.copy)}, {Name: "b", Addr: "maildir:/b"}}})
 		b.Commit()
 
 		d := Detector{Self: 1, State: fsm.New(db, fatal, log)}

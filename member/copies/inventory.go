@@ -3,7 +3,6 @@ package copies
 import (
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/deliver/inventory"
@@ -34,7 +33,7 @@ type Inventories struct {
 // error. Read serves an administrator's "database verify" command, so it uses
 // ReadUntracked, whose failures don't count toward IMAPFaults.
 func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
-	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
+	if dir := c.Addr.Target(); c.Addr.IsMaildir() {
 		return maildir.ListMessages(dir, mailbox, since)
 	}
 	found, err := in.Reader.ReadUntracked(ctx, c.IMAP, mailbox, since)

@@ -3,7 +3,6 @@ package copies
 import (
 	"slices"
 
-	"mailraft/deliver/maildir"
 	"mailraft/fsm"
 	"mailraft/fsm/tables"
 )
@@ -19,7 +18,7 @@ func MayCreateMaildir(state *fsm.FSM, path string) bool {
 	defer v.Close()
 	for d := range v.Databases() {
 		for _, c := range d.Copies {
-			if c.Addr != maildir.Scheme+":"+path {
+			if !c.Addr.IsMaildir() || c.Addr.Target() != path {
 				continue
 			}
 			wasHealthy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.LastHealthy != 0 }

@@ -28,6 +28,7 @@ import (
 	"mailraft/deliver"
 	"mailraft/fsm"
 	"mailraft/fsm/failover"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/pressure"
 	"mailraft/resubmit/activemanager"
@@ -57,7 +58,7 @@ func NewWatch(c WatchConfig) *activemanager.Watch {
 			// The watch also needs the current failover-after parameter.
 			return c.targets(), c.State.Settings().Params.FailoverAfter
 		},
-		Probe: func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
+		Probe: func(ctx context.Context, addr directory.Addr) error { return deliver.Probe(ctx, c.Transports, addr) },
 		Test:  c.sendTest,
 		Send:  c.sendFindings,
 		// When a failing server passes a probe again, end the backoff on
@@ -79,8 +80,7 @@ func (w WatchConfig) targets() (list []activemanager.Target) {
 	defer v.Close()
 	for d := range v.Databases() {
 		for _, c := range d.Copies {
-			scheme, _, _ := strings.Cut(c.Addr, ":")
-			if _, ok := w.Transports[scheme].(deliver.Prober); !ok {
+			if _, ok := w.Transports[c.Addr.Scheme()].(deliver.Prober); !ok {
 				continue
 			}
 

@@ -66,7 +66,7 @@ func startRelay(t *testing.T, state *admintest.Boundary, hop directory.NextHop, 
 
 	for _, id := range members {
 		transport := &remote.Transport{
-			Host: "m.test", Dial: r.dialer(id), Hop: func(string) directory.NextHop { return hop },
+			Host: "m.test", Dial: r.dialer(id), Hop: func(directory.Addr) directory.NextHop { return hop },
 			Credential: func(string, string) (remote.Credential, error) {
 				return remote.Credential{User: "account", Password: "s3cret"}, nil
 			},

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -48,29 +47,29 @@ const (
 // With an empty address, it asks whether the member can take over deliveries at
 // all. RunHandOvers asks that when this member is in a restart loop. A member
 // in a restart loop always says no.
-var reachMethod = link.Method[string, bool]{Kind: 0x38}
+var reachMethod = link.Method[directory.Addr, bool]{Kind: 0x38}
 
 // canLogInMethod is like reachMethod, but also asks whether the member can log in.
-var canLogInMethod = link.Method[string, bool]{Kind: 0x55}
+var canLogInMethod = link.Method[directory.Addr, bool]{Kind: 0x55}
 
 // Logins knows whether this member can log in to next hops. It's implemented by
 // remote.Transport.
 type Logins interface {
 	// LoginFailure returns the reason why we can't log in to addr, if we know
 	// of one. It doesn't contact the server.
-	LoginFailure(addr string) error
+	LoginFailure(addr directory.Addr) error
 	// CanLogIn only logs in if we haven't tried recently.
-	CanLogIn(ctx context.Context, addr string) bool
+	CanLogIn(ctx context.Context, addr directory.Addr) bool
 }
 
 // LoginError is the cause of a detour around a member that can't log in.
 type LoginError struct {
 	error
-	Addr string // the next hop
+	Addr directory.Addr // the next hop
 }
 
 // loginFailure returns a LoginError if we're known to be unable to log in to addr.
-func (q *Queue) loginFailure(addr string) error {
+func (q *Queue) loginFailure(addr directory.Addr) error {
 	if q.Logins == nil {
 		return nil
 	}
@@ -83,17 +82,17 @@ func (q *Queue) loginFailure(addr string) error {
 // HandleRequests registers the handlers that probe destinations on behalf of
 // other members.
 func (q *Queue) HandleRequests(mux link.Mux) {
-	reachMethod.Handle(mux, func(ctx context.Context, peer pki.Identity, addr string) (bool, error) {
+	reachMethod.Handle(mux, func(ctx context.Context, peer pki.Identity, addr directory.Addr) (bool, error) {
 		mayHelp := peer.Role == pki.RoleMember && !q.InRestartLoop()
 		return mayHelp && (addr == "" || q.probe(ctx, addr) == nil), nil
 	})
-	canLogInMethod.Handle(mux, func(ctx context.Context, peer pki.Identity, addr string) (bool, error) {
+	canLogInMethod.Handle(mux, func(ctx context.Context, peer pki.Identity, addr directory.Addr) (bool, error) {
 		mayHelp := peer.Role == pki.RoleMember && !q.InRestartLoop() && q.Logins != nil
 		return mayHelp && q.probe(ctx, addr) == nil && q.Logins.CanLogIn(ctx, addr), nil
 	})
 }
 
-func (q *Queue) probe(ctx context.Context, addr string) error {
+func (q *Queue) probe(ctx context.Context, addr directory.Addr) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	return q.Probe(ctx, addr)
@@ -102,7 +101,7 @@ func (q *Queue) probe(ctx context.Context, addr string) error {
 // findHelpers returns the other in-service members that answer yes when method
 // is called for addr. It only queries this member's shard, since the others
 // don't have the message content.
-func (q *Queue) findHelpers(method link.Method[string, bool], addr string) []mail.MemberID {
+func (q *Queue) findHelpers(method link.Method[directory.Addr, bool], addr directory.Addr) []mail.MemberID {
 	peers := map[mail.MemberID]string{}
 	s := q.State.Settings()
 	for _, m := range s.Members {
@@ -123,8 +122,8 @@ func (q *Queue) findHelpers(method link.Method[string, bool], addr string) []mai
 //
 // A nil cause means no detour: this member can reach addr, no other member can,
 // or addr is empty or resolved by MX lookup. Only the first case returns helpers.
-func (q *Queue) findDetour(addr string) (helpers []mail.MemberID, cause error) {
-	if addr == "" || strings.HasPrefix(addr, directory.MX+":") {
+func (q *Queue) findDetour(addr directory.Addr) (helpers []mail.MemberID, cause error) {
+	if addr == "" || addr.IsMX() {
 		return nil, nil
 	}
 	if cause := q.loginFailure(addr); cause != nil {
@@ -141,7 +140,7 @@ func (q *Queue) findDetour(addr string) (helpers []mail.MemberID, cause error) {
 
 // HasDetour reports whether other members can reach addr while this member
 // can't. It blocks while the members probe the address.
-func (q *Queue) HasDetour(addr string) bool {
+func (q *Queue) HasDetour(addr directory.Addr) bool {
 	_, cause := q.findDetour(addr)
 	return cause != nil
 }
@@ -161,7 +160,7 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	for await.Sleep(q.ctx, detourInterval) {
 		var wg sync.WaitGroup
 		for _, to := range d.Destinations() {
-			if strings.HasPrefix(to.Addr, directory.MX+":") {
+			if to.Addr.IsMX() {
 				continue // MX domains are never detoured, and thousands of them may be failing
 			}
 			if to.Failures > 0 || to.Stalled || to.Fallback != "" { // held mail can't use the fallback
@@ -210,7 +209,7 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, to deliver.DestinationStatus) {
 
 // detourCandidates returns a destination's current address and the queued
 // messages that are eligible for a detour.
-func (q *Queue) detourCandidates(key mail.QueueKey) (addr string, ids []mail.ID) {
+func (q *Queue) detourCandidates(key mail.QueueKey) (addr directory.Addr, ids []mail.ID) {
 	v := q.State.View()
 	defer v.Close()
 	to, _ := ResolveDestination(v, key)

@@ -60,7 +60,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		j.AllowDuplicates = request.AllowDuplicates
 	}
 	if j.IsDSN {
-		j.ToNotificationHop = to.Key == mail.QueueRelay.Key(q.params.NotificationNextHop)
+		j.ToNotificationHop = to.Key == q.params.NotificationNextHop.Queue()
 		j.AlertSender = deliver.AlertSender{Name: dsn.SenderName, Address: q.params.AlertSender}
 	}
 	// j.Origin isn't the same as m.Origin. It's the message that m resubmits,

@@ -2,7 +2,6 @@ package queue
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/deliver"
@@ -42,18 +41,15 @@ func bounceRoute(v *tables.View, m *tables.Message) mail.QueueKey {
 // isSameServer reports whether two queues deliver to the same database or next
 // hop, apart from its #LABEL.
 func isSameServer(a, b mail.QueueKey) bool {
-	server := func(queue mail.QueueKey) string {
-		s, _, _ := strings.Cut(directory.NextHopKey(queue.Name()), "#")
-		return s
-	}
-	return a.Kind() == b.Kind() && server(a) == server(b)
+	hopA, hopB := directory.HopOf(a), directory.HopOf(b)
+	return a == b || hopA != "" && hopA.Server() == hopB.Server()
 }
 
 // waitsForBounceRoute reports whether m is delayed by the next hop that a delay
 // warning would go to. The warning couldn't arrive any sooner than the message.
 func waitsForBounceRoute(v *tables.View, m *tables.Message) bool {
 	route := bounceRoute(v, m)
-	return route.NextHop() != "" && slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool {
+	return directory.HopOf(route) != "" && slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool {
 		return r.State == tables.Pending && isSameServer(r.Destination(), route)
 	})
 }
@@ -62,7 +58,7 @@ func waitsForBounceRoute(v *tables.View, m *tables.Message) bool {
 func isBounceBlocked(v *tables.View, m *tables.Message, r *tables.Recipient, outlook deliver.Outlook) bool {
 	// A dead domain is nothing unusual, so MX delivery only counts as one
 	// destination, and only while all of it is failing.
-	isByMX := r.RecordedHop() == tables.AllMXDomains
+	isByMX := r.RecordedHop() == directory.AnyMX
 	switch {
 	case isByMX && !outlook.IsStalled, r.Destination().Kind() == "":
 		return false
@@ -71,7 +67,7 @@ func isBounceBlocked(v *tables.View, m *tables.Message, r *tables.Recipient, out
 	}
 
 	route := bounceRoute(v, m)
-	sharesMX := isByMX && strings.HasPrefix(route.NextHop(), tables.AllMXDomains)
+	sharesMX := isByMX && directory.HopOf(route).IsMX()
 	return route == mail.FailQueue || sharesMX || isSameServer(route, r.Destination())
 }
 
@@ -112,7 +108,7 @@ func hasWorked(own *tables.MemberRecord, m *tables.Message) bool {
 
 // rejectsAll returns deliver.Outlook.RejectsAll. Outsiders could otherwise get
 // their mail held by having some of it rejected.
-func rejectsAll(v *tables.View, nextHop string, isOwnJob bool) bool {
+func rejectsAll(v *tables.View, nextHop directory.Addr, isOwnJob bool) bool {
 	run, _ := v.RejectionRun(nextHop)
 	return run.RejectsAll() && (isOwnJob || slices.ContainsFunc(run.Recipients, func(r tables.RejectedRecipient) bool {
 		m, ok := v.Message(r.ID)

@@ -66,7 +66,7 @@ type Config struct {
 	Caller link.Caller
 
 	// Probe returns nil if this member can connect to addr for delivery.
-	Probe func(ctx context.Context, addr string) error
+	Probe func(ctx context.Context, addr directory.Addr) error
 	// Logins may be nil, or be set later, before deliveries start and requests
 	// are served.
 	Logins Logins

@@ -59,7 +59,7 @@ func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bo
 	if !ok {
 		return r, false
 	}
-	r = callout.Recipient{Address: to.Address, Server: to.NextHop, Destination: to.NextHop}
+	r = callout.Recipient{Address: to.Address, Server: to.NextHop, Destination: to.NextHop.String()}
 	if to.Kind == directory.ToMailbox {
 		// SharedDatabase returns the database's row from a read-only cache.
 		d, _ := v.SharedDatabase(to.Database)

@@ -3,7 +3,6 @@ package queue
 import (
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/deliver"
@@ -275,7 +274,7 @@ func (s *Schedule) IsStillDue(j *deliver.Job, now mail.Time) bool {
 // It returns false if the queue's database doesn't exist or has no active copy.
 // The mail then stays queued until an administrator intervenes.
 func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination, bool) {
-	to := deliver.Destination{Key: key, Addr: key.NextHop(), IsResubmit: key.Kind() == mail.QueueResubmit}
+	to := deliver.Destination{Key: key, Addr: directory.HopOf(key), IsResubmit: key.Kind() == mail.QueueResubmit}
 	if key.Database() == "" {
 		return to, true
 	}
@@ -407,16 +406,10 @@ func (q *dueQuery) isBusy(mailbox string) bool {
 // NextHop returns the settings with which the deliverer connects to addr. An MX
 // domain without its own settings uses the ones shared by all MX domains. If
 // nothing is configured, only the Address field is set.
-func (q *Queue) NextHop(addr string) directory.NextHop {
+func (q *Queue) NextHop(addr directory.Addr) directory.NextHop {
 	v := q.State.View()
 	defer v.Close()
-	h, ok := v.NextHop(addr)
-	if !ok && strings.HasPrefix(addr, directory.MX+":") {
-		h, ok = v.NextHop(directory.MX + ":")
-	}
-	if !ok {
-		h = directory.NextHop{Address: addr}
-	}
+	h, _ := directory.SettingsFor(addr, v.NextHop)
 	return h
 }
 

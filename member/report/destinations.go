@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -108,12 +107,12 @@ func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []delive
 var ShowCrashes = mail.Fix{Label: "Find out why it keeps restarting", Task: mail.TaskShowCrashes}
 
 // NextHopTest returns a fix that tests the next hop at addr.
-func NextHopTest(label, addr string) mail.Fix {
-	return mail.Fix{Label: label, Command: phrase.ShellCommand("mailraft directory next-hop test", addr)}
+func NextHopTest(label string, addr directory.Addr) mail.Fix {
+	return mail.Fix{Label: label, Command: phrase.ShellCommand("mailraft directory next-hop test", addr.String())}
 }
 
 func isMXDomain(d deliver.DestinationStatus) bool {
-	return strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
+	return directory.HopOf(d.Key).IsMX()
 }
 
 // suggestsBlockedPort reports whether d is an MX domain that's unreachable for a
@@ -127,9 +126,9 @@ type viewer interface{ View() *tables.View }
 
 // namedHops returns the keys of the next hops that the directory or
 // notification-next-hop sends mail to.
-func namedHops(v *tables.View) map[string]bool {
+func namedHops(v *tables.View) map[directory.Addr]bool {
 	hops := v.RoutedHops()
-	hops[directory.NextHopKey(v.Params().NotificationNextHop)] = true
+	hops[v.Params().NotificationNextHop.Key()] = true
 	return hops
 }
 
@@ -139,7 +138,7 @@ func BounceRuns(state viewer, runs []deliver.BounceRun) (list []api.BounceRun) {
 	v := state.View()
 	defer v.Close()
 	for _, run := range runs {
-		if _, isDatabase := v.Database(run.Database); isDatabase || namedHops(v)[directory.NextHopKey(run.Database)] {
+		if _, isDatabase := v.Database(run.Database); isDatabase || namedHops(v)[directory.Addr(run.Database).Key()] {
 			list = append(list, api.BounceRun(run))
 		}
 	}
@@ -158,7 +157,7 @@ func UnusableDestinations(
 	v := state.View()
 	defer v.Close()
 	isDNSDown := !dnsFailingSince.IsZero()
-	named := sync.OnceValue(func() map[string]bool { return namedHops(v) })
+	named := sync.OnceValue(func() map[directory.Addr]bool { return namedHops(v) })
 	var domains []api.UnusableDestination
 	for _, d := range destinations {
 		// The problem started with the first failure or when the server began
@@ -170,7 +169,7 @@ func UnusableDestinations(
 		if since == 0 {
 			continue
 		}
-		isCombined := isMXDomain(d) && !named()[d.Key.NextHop()]
+		isCombined := isMXDomain(d) && !named()[directory.HopOf(d.Key)]
 		isOurProblem := !isCombined || isDNSDown || suggestsBlockedPort(d)
 		if !isOurProblem || !hasMail(v, self, d.Key) {
 			continue

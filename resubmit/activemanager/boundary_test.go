@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/pressure"
 )
@@ -53,7 +54,7 @@ func newTestBoundary(t *testing.T, others ...Copy) *testBoundary {
 	b.state.Observers = b.voters
 	for i := range b.state.Databases[0].Copies {
 		c := &b.state.Databases[0].Copies[i]
-		c.Addr = "lmtp://" + c.Name
+		c.Addr = directory.Addr("lmtp://" + c.Name)
 	}
 	for _, v := range b.voters {
 		b.views[v] = map[string]*copyView{}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -60,7 +61,7 @@ type Database struct {
 // such as an lmtp:// address.
 type Copy struct {
 	Name       string
-	Addr       string
+	Addr       directory.Addr
 	Suspended  bool   // automatic activation is suspended for this copy
 	IsUnusable bool   // down, or possibly missing mail too old to resubmit; never activated automatically
 	Fault      string // the copy's most serious problem, as a sentence; empty if there is none
@@ -103,7 +104,7 @@ type Boundary interface {
 // Verdict is a copy's health, as determined by a majority of the observers.
 type Verdict struct {
 	Database, Copy string
-	Addr           string // address that was probed
+	Addr           directory.Addr // address that was probed
 	Healthy        bool
 	Text           string // why the copy is unhealthy
 	Unwritable     bool   // reachable, but failed to store a test message

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -47,7 +48,10 @@ type storeTest struct {
 	timedOut bool      // that attempt got no reply within testTimeout
 }
 
-type testKey struct{ database, addr, mailbox string }
+type testKey struct {
+	database, mailbox string
+	addr              directory.Addr
+}
 
 func (t Target) testKey() testKey {
 	return testKey{database: t.Database, addr: t.Addr, mailbox: t.TestMailbox}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/pressure"
 )
@@ -82,10 +83,10 @@ func (s *testSite) targets(id mail.MemberID) (list []Target) {
 	return list
 }
 
-func (s *testSite) probe(_ context.Context, addr string) error {
+func (s *testSite) probe(_ context.Context, addr directory.Addr) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped[strings.TrimPrefix(addr, "lmtp://")] {
+	if s.stopped[strings.TrimPrefix(string(addr), "lmtp://")] {
 		return errors.New(probeError)
 	}
 	return nil

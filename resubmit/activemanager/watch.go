@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/pressure"
 
@@ -48,7 +49,7 @@ func ProbeTimeout(failoverAfter time.Duration) time.Duration { return 2 * ProbeI
 // Target is a database copy to probe.
 type Target struct {
 	Database, Copy string
-	Addr           string
+	Addr           directory.Addr
 	// Active is set for the copy that currently receives the database's mail.
 	Active      bool
 	TestMailbox string // recipient of test messages; if empty, none are sent
@@ -60,12 +61,12 @@ type Target struct {
 
 // Finding is one member's assessment of one copy's health.
 type Finding struct {
-	Database string        `json:"database"`
-	Copy     string        `json:"copy"`
-	Addr     string        `json:"address"`
-	Healthy  bool          `json:"healthy"`
-	For      mail.Duration `json:"for"`            // how long Healthy has had its current value
-	Text     string        `json:"text,omitempty"` // error from the last probe or test message
+	Database string         `json:"database"`
+	Copy     string         `json:"copy"`
+	Addr     directory.Addr `json:"address"`
+	Healthy  bool           `json:"healthy"`
+	For      mail.Duration  `json:"for"`            // how long Healthy has had its current value
+	Text     string         `json:"text,omitempty"` // error from the last probe or test message
 
 	Unwritable bool `json:"unwritable,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
 	// Test says whether a test message was stored, rejected or inconclusive.
@@ -88,7 +89,7 @@ type Watch struct {
 	Targets func() ([]Target, time.Duration)
 	// Probe checks that the server at addr is available for delivery. It must
 	// return when ctx is done.
-	Probe func(ctx context.Context, addr string) error
+	Probe func(ctx context.Context, addr directory.Addr) error
 	// Test sends a test message to a copy, and returns the result and the
 	// server's reply. It must return when ctx is done.
 	Test func(ctx context.Context, t Target) (TestResult, string)
@@ -97,13 +98,13 @@ type Watch struct {
 	Send func(ctx context.Context, findings []Finding) (suspects []string, err error)
 	// OnRecover, if not nil, is called when a probe of addr succeeds after the
 	// previous one failed.
-	OnRecover func(addr string)
+	OnRecover func(addr directory.Addr)
 	Logger    hclog.Logger
 
 	mu            sync.Mutex
 	targets       []Target
 	failoverAfter time.Duration
-	probers       map[string]*prober // by address; copies that share an address share a prober
+	probers       map[directory.Addr]*prober // by address; copies that share an address share a prober
 	tests         map[testKey]*storeTest
 	suspects      []string      // from the last successful Send
 	slots         chan struct{} // semaphore that limits concurrent probes
@@ -113,7 +114,7 @@ type Watch struct {
 
 // prober holds the probe state for one address. Its fields are guarded by Watch.mu.
 type prober struct {
-	addr      string
+	addr      directory.Addr
 	stop      context.CancelFunc
 	hasResult bool // false until the first probe finishes, and after a result is discarded
 	healthy   bool
@@ -126,7 +127,7 @@ type prober struct {
 // waits for all probes and tests to stop before returning.
 func (w *Watch) Run(ctx context.Context) {
 	w.mu.Lock()
-	w.probers = map[string]*prober{}
+	w.probers = map[directory.Addr]*prober{}
 	w.slots = make(chan struct{}, maxConcurrentProbes)
 	w.sendNow = make(chan struct{}, 1)
 	w.tests = map[testKey]*storeTest{}
@@ -157,7 +158,7 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	defer w.mu.Unlock()
 	w.targets, w.failoverAfter = targets, failoverAfter
 
-	wanted := map[string]bool{}
+	wanted := map[directory.Addr]bool{}
 	for _, t := range targets {
 		wanted[t.Addr] = true
 		if w.probers[t.Addr] == nil {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/directory"
 )
 
 const failoverAfter = 30 * time.Second
@@ -34,7 +36,7 @@ func startWatch(t *testing.T, targets ...Target) (*Watch, *testNetwork) {
 	n := &testNetwork{targets: targets, failoverAfter: failoverAfter, failing: map[string]error{}, delay: map[string]time.Duration{}, probed: map[string]int{}}
 	send := func(ctx context.Context, found []Finding) ([]string, error) { return nil, n.send(ctx, found) }
 	w := &Watch{Targets: n.listTargets, Probe: n.probe, Send: send, Logger: hclog.NewNullLogger()}
-	w.OnRecover = func(addr string) { n.set(func() { n.returned = append(n.returned, addr) }) }
+	w.OnRecover = func(addr directory.Addr) { n.set(func() { n.returned = append(n.returned, string(addr)) }) }
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() { w.Run(ctx); close(ended) }()
@@ -49,10 +51,10 @@ func (n *testNetwork) listTargets() ([]Target, time.Duration) {
 	return n.targets, n.failoverAfter
 }
 
-func (n *testNetwork) probe(ctx context.Context, addr string) error {
+func (n *testNetwork) probe(ctx context.Context, addr directory.Addr) error {
 	n.mu.Lock()
-	n.probed[addr]++
-	err, delay, stopTime := n.failing[addr], n.delay[addr], n.stopTime
+	n.probed[string(addr)]++
+	err, delay, stopTime := n.failing[string(addr)], n.delay[string(addr)], n.stopTime
 	n.mu.Unlock()
 	if stopTime > 0 {
 		time.Sleep(stopTime)
@@ -83,10 +85,10 @@ func (n *testNetwork) set(change func()) {
 	change()
 }
 
-func (n *testNetwork) probes(addr string) int {
+func (n *testNetwork) probes(addr directory.Addr) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.probed[addr]
+	return n.probed[string(addr)]
 }
 
 func (n *testNetwork) reportCount() int {
