@@ -8,8 +8,8 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
-	"log"
 	"maps"
 	"os"
 	"path"
@@ -20,7 +20,8 @@ import (
 func main() {
 	args, err := selectLongTests(os.DirFS(".."))
 	if err != nil {
-		log.Fatal(err)
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
 	fmt.Println(strings.Join(args, " "))
 }
@@ -75,8 +76,8 @@ func parseTests(root fs.FS) (map[string][]*ast.FuncDecl, error) {
 // findLongTests returns the tests among a package's functions that can reach
 // testing.Short. It goes by names alone, so it may include a few others.
 func findLongTests(funcs []*ast.FuncDecl) (tests []string) {
-	reaching := map[string]bool{"Short": true}
-	for known := 0; known < len(reaching); {
+	reaching := map[string]bool{}
+	for known := -1; known < len(reaching); {
 		known = len(reaching)
 		for _, f := range funcs {
 			if mentions(f, reaching) {
@@ -93,10 +94,13 @@ func findLongTests(funcs []*ast.FuncDecl) (tests []string) {
 	return tests
 }
 
-// mentions reports whether f uses any of the names.
+// mentions reports whether f uses testing.Short, or any of the names.
 func mentions(f *ast.FuncDecl, names map[string]bool) bool {
 	for n := range ast.Preorder(f) {
 		if id, ok := n.(*ast.Ident); ok && names[id.Name] {
+			return true
+		}
+		if s, ok := n.(*ast.SelectorExpr); ok && types.ExprString(s) == "testing.Short" {
 			return true
 		}
 	}
