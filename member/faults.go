@@ -60,10 +60,8 @@ func (m *Member) checkFaults() []mail.MemberProblem {
 	if fault := datadir.CheckConfigFile(&m.cfg, m.id); fault.Kind != "" {
 		faults = append(faults, fault)
 	}
-	add("identity", "", m.checkIdentity(), datadir.ReplaceFix("Replace "+m.cfg.Name, m.cfg.Name))
-	for _, text := range logbuffer.Stderr.Faults() {
-		faults = append(faults, mail.MemberProblem{Kind: "dropped-log-lines", Text: text})
-	}
+	add("identity", "", m.checkIdentity(), datadir.ReplaceFix("Replace "+m.cfg.Name))
+	add("dropped-log-lines", "", logbuffer.Stderr.Check())
 	return append(faults, m.mailboxInventories.IMAPFaults()...)
 }
 
@@ -109,7 +107,7 @@ func (m *Member) checkReload() error {
 		m.reloadError.CompareAndSwap(reason, nil)
 		return nil
 	}
-	return fmt.Errorf("the last reload was rejected, so no change to the configuration file is in effect: %w", *reason)
+	return fmt.Errorf("the last reload was rejected, so no change to the configuration file is in effect: %w; fix that, then reload", *reason)
 }
 
 // checkIdentity returns an error if any of the files that identify this member
@@ -118,12 +116,15 @@ func (m *Member) checkReload() error {
 // would otherwise go unnoticed.
 func (m *Member) checkIdentity() error {
 	stored, err := datadir.CheckIdentity(m.cfg.Dir)
-	if err != nil {
-		return err
+	if err == nil {
+		v := m.fsm.View()
+		defer v.Close()
+		err = stored.CheckSecret(v.Tables)
 	}
-	v := m.fsm.View()
-	defer v.Close()
-	return stored.CheckSecret(v.Tables)
+	if err != nil {
+		return fmt.Errorf("%w; replace the member", err)
+	}
+	return nil
 }
 
 // FailedPorts returns the number of SMTP listeners that couldn't be opened, and

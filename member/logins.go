@@ -101,12 +101,12 @@ func (m *Member) credentialNotices() []mail.MemberProblem {
 		}
 		if err := m.outgoing.CheckCredential(hop.Address); err != nil {
 			// The settings of a replaced smart host can outlive its credential.
-			const text = "%s; fix that on this member, or if you no longer use this next hop, remove it by command or from the settings file"
+			const text = "%s; fix that on this member, or if you no longer use this next hop, " +
+				"delete it from the settings file or run: %s"
 			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address.String())
-			notices = append(notices, mail.Problemf("unusable-credential", hop.Address.String(), text, describeLoginError(err)).WithFixes(
+			notices = append(notices, mail.Problemf("unusable-credential", hop.Address.String(), text, describeLoginError(err), remove).WithFixes(
 				mail.Fix{Label: "Fix the credential, then reload " + m.cfg.Name, Task: mail.TaskReload},
-				report.NextHopTest("Then test it", hop.Address),
-				mail.Fix{Label: "Or remove the next hop, if you no longer use it", Command: remove}))
+				report.NextHopTest("Then test it", hop.Address)))
 		}
 	}
 	return notices

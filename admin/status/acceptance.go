@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 
 	"github.com/dustin/go-humanize/english"
 )
@@ -106,7 +107,7 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 	// c has no name if the cause isn't a readiness check, such as a mail filter
 	// that's down. If it's from version 0.9.0, it has no kind either.
 	p := problem{
-		key:  memberKey(member, cmp.Or(string(c.Name), c.Kind, "refusal"), c.Subject),
+		key:  memberKey(member, mail.MemberProblem{Kind: cmp.Or(string(c.Name), c.Kind, "refusal"), Subject: c.Subject}),
 		text: member + ": " + c.Describe(),
 	}
 

@@ -212,7 +212,8 @@ func (e *evaluator) reportUnconfirmedCopy(d *api.Database, c api.DatabaseCopy) {
 		key:      key,
 		text:     fmt.Sprintf("%s; no majority has found it healthy for %s", key, e.formatAge(c.Health.LastHealthy)),
 		headline: fmt.Sprintf("Not all members can reach copy %s on %s, so %s %s.", c.Name, hostOrMaildir(c), d.Name, effect),
-		fixes: []fix{e.eachProcess().advise("Find the members that cannot reach "+c.Addr.String()+" in their logs", showLog("-g responding")).
+		fixes: []fix{e.eachProcess().
+			advise("Find the members that cannot reach "+c.Addr.String()+" in their logs", showLog("-g responding")).
 			withEffect("A firewall rule may be blocking them.")},
 	})
 }

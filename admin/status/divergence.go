@@ -60,21 +60,19 @@ func (e *evaluator) evaluateStateHashes() {
 	// Replace one member at a time to preserve the quorum.
 	first := differing[0]
 	proc := e.processOf(first)
-	p.fixes = []fix{proc.advise("Once all members are running the same version, stop "+first.Name, stopDivergedMember)}
-	if !proc.isPod { // a pod rejoins without a token
-		p.fixes = append(p.fixes, adviseReplacing("Then rejoin it with an empty data directory, keeping the old one", first.Name))
+	p.fixes = []fix{proc.adviseReplacing("Once all members are running the same version, replace the pod's volume")}
+	if !proc.isPod {
+		p.fixes = []fix{
+			proc.advise("Once all members are running the same version, stop "+first.Name, stopMember),
+			proc.adviseReplacing("Then rejoin it with an empty data directory, keeping the old one"),
+		}
 	}
 	e.add(p)
 }
 
-var stopDivergedMember = task{
+var stopMember = task{
 	systemd:    fix{Command: "systemctl stop mailraft"},
 	standalone: fix{Command: "kill PID", Effect: "PID is the ID of its mailraft serve process."},
-	pod: fix{
-		Label:   "Once all members are running the same version, replace the pod's volume",
-		Command: "kubectl describe pod",
-		Effect:  "Shows its volume claim. Keep a copy of the volume, then delete the claim and the pod.",
-	},
 }
 
 // groupByState picks the mark that the most members have a hash for, and groups

@@ -2,6 +2,7 @@ package status
 
 import (
 	"cmp"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -238,23 +239,25 @@ func (e *evaluator) warnWithKey(key, text string, fixes ...fix) {
 // warnForMember adds a problem that a member has reported about member m. It
 // suggests the problem's own fixes, followed by any others given.
 func (e *evaluator) warnForMember(m process, p mail.MemberProblem, others ...fix) {
-	e.warnWithKey(memberKey(m.name, p.Kind, p.Subject), m.name+": "+p.Text, append(m.adviseReported(p.Fixes), others...)...)
+	e.warnWithKey(memberKey(m.name, p), m.name+": "+p.Text, append(m.adviseReported(p.Fixes), others...)...)
 }
 
-// memberKey returns the key that identifies a member's problem in alerts.
-func memberKey(member, kind, subject string) string {
-	return member + ": " + kind + phrase.Prefix(" ", subject)
+// memberKey returns the key that identifies a member's problem in alerts. Version
+// 0.9.0 only sends a text, in which counts and durations may change.
+func memberKey(member string, p mail.MemberProblem) string {
+	return member + ": " + cmp.Or(p.Kind, number.ReplaceAllString(p.Text, "N")) + phrase.Prefix(" ", p.Subject)
 }
+
+var number = regexp.MustCompile(`\d[\w.,]*`)
 
 // detailsOrTexts returns details, unless the report is from version 0.9.0 and
-// only has texts. Those may contain changing counts, so it identifies them by
-// the given kind and their position in the list.
-func detailsOrTexts(details []mail.MemberProblem, kind string, texts []string) []mail.MemberProblem {
+// only has texts.
+func detailsOrTexts(details []mail.MemberProblem, texts []string) []mail.MemberProblem {
 	if len(details) > 0 {
 		return details
 	}
-	for i, text := range texts {
-		details = append(details, mail.MemberProblem{Kind: kind, Subject: strconv.Itoa(i + 1), Text: text})
+	for _, text := range texts {
+		details = append(details, mail.MemberProblem{Text: text})
 	}
 	return details
 }

@@ -179,7 +179,8 @@ func adviseForDestination(u api.UnusableDestination) []fix {
 	case u.Queue == "":
 		return []fix{inspectOutbound}
 	case u.LoginRejected && directory.HopOf(u.Queue) != "":
-		return []fix{advise("Correct the credential, then test the login", "mailraft directory next-hop test", directory.HopOf(u.Queue).String())}
+		hop := directory.HopOf(u.Queue).String()
+		return []fix{advise("Correct the credential, then test the login", "mailraft directory next-hop test", hop)}
 	}
 	return []fix{inspectQueues}
 }

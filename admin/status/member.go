@@ -74,7 +74,7 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	e.evaluateNotices(m)
 	e.evaluateCertificates(m, proc)
 
-	for _, fault := range detailsOrTexts(m.FaultDetails, "fault", m.Faults) {
+	for _, fault := range detailsOrTexts(m.FaultDetails, m.Faults) {
 		check := proc.adviseRunning("Check the configuration on "+m.Name, "mailraft config check")
 		e.warnForMember(proc, fault, check.withEffect("Shows the file and the error."))
 	}
@@ -111,13 +111,7 @@ func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 // evaluateNotices reports the notices in m, which can be about any member, or
 // about a host that hasn't joined.
 func (e *evaluator) evaluateNotices(m *api.MemberStatus) {
-	counts := map[string]int{} // by the name of the member concerned
 	for _, n := range m.Notices {
-		if n.Kind == "" { // from version 0.9.0; see detailsOrTexts
-			counts[n.Name]++
-			n.Kind, n.Subject = "notice", fmt.Sprintf("%d from %s", counts[n.Name], m.Name)
-		}
-
 		about := api.MemberInfo{ID: n.Member}
 		if i := slices.IndexFunc(e.Members, func(x api.MemberInfo) bool { return x.ID == n.Member }); i >= 0 {
 			about = e.Members[i]
@@ -297,7 +291,7 @@ func (e *evaluator) evaluateCorruption(m *api.MemberStatus, proc process) {
 		protection: protection,
 		fixes: []fix{
 			proc.advise("Check for disk errors", showDiskErrors),
-			adviseReplacing("If you find any, replace the disk and the member", m.Name),
+			proc.adviseReplacing("If you find any, replace the disk and the member"),
 		},
 	})
 }

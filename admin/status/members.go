@@ -42,11 +42,6 @@ func adviseAddingMember(label string) fix {
 	return advise(label, "mailraft boundary token").withEffect("Prints a join token for the next host.")
 }
 
-// adviseReplacing suggests replacing a member whose disk is lost or unreliable.
-func adviseReplacing(label, member string) fix {
-	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a join token for the new host.")
-}
-
 // adviseNewHost suggests replacing a lost member. If it ran on one of a pair of
 // mailbox servers, that server's Dovecot is gone too, so we suggest the command
 // that replaces both from the surviving server.
@@ -59,7 +54,7 @@ func (e *evaluator) adviseNewHost(label string, m *api.MemberInfo) fix {
 				withEffect("Prints a join token for the new server.")
 		}
 	}
-	return adviseReplacing(label, m.Name)
+	return e.processOf(m).adviseReplacing(label)
 }
 
 // hostOf returns m's hostname, falling back to its address and then its name.
@@ -193,8 +188,8 @@ func (e *evaluator) adviseAnotherVoter() fix {
 		return e.adviseRebuildingPair()
 	}
 	if len(e.awaitedMembers) > 0 {
-		name := e.awaitedMembers[0]
-		return adviseReplacing("Rejoin "+name+", with its old message content if the disk survived", name)
+		p := e.processOf(&api.MemberInfo{Name: e.awaitedMembers[0]})
+		return p.adviseReplacing("Rejoin " + p.name + ", with its old message content if the disk survived")
 	}
 	return adviseAddingMember("Add another member")
 }
@@ -525,7 +520,7 @@ func (e *evaluator) adviseRestart(m *api.MemberInfo) fix {
 func (e *evaluator) evaluateMembers() {
 	for i := range e.Members {
 		m := &e.Members[i]
-		for _, p := range detailsOrTexts(e.reports[m.ID].WarningDetails, "warning", slices.Concat(m.Shortages, m.VerifyWarnings)) {
+		for _, p := range detailsOrTexts(e.reports[m.ID].WarningDetails, slices.Concat(m.Shortages, m.VerifyWarnings)) {
 			e.warnForMember(e.processOf(m), p)
 		}
 

@@ -61,7 +61,17 @@ var (
 	reloadMember = task{
 		systemd:    fix{Command: "systemctl reload mailraft"},
 		standalone: fix{Command: "kill -HUP PID", Effect: "PID is the ID of its mailraft serve process."},
-		pod:        fix{Command: "kubectl delete pod", Effect: "Kubernetes will start it again with the current configuration."},
+	}
+	// Every pod has the same configuration, so deleting those that report a
+	// problem could stop a majority.
+	reconfigurePods = fix{
+		Label:   "Correct the Secret, or the chart's values",
+		Command: "helm upgrade RELEASE CHART --values FILE",
+		Effect:  "Restarts the pods one at a time, if necessary. A change to a Secret doesn't need this.",
+	}
+	replaceVolume = fix{
+		Command: "kubectl describe pod",
+		Effect:  "Shows its volume claim. Keep a copy of the volume, then delete the claim and the pod.",
 	}
 
 	showStandaloneLog = fix{Command: "less LOGFILE", Effect: "LOGFILE is where the standard error of mailraft serve goes."}
@@ -110,6 +120,15 @@ func (p process) adviseRunning(label, command string) fix {
 	return advise(label, command).on(p.host)
 }
 
+// adviseReplacing suggests replacing p, whose disk is lost or unreliable. A pod
+// rejoins without a token.
+func (p process) adviseReplacing(label string) fix {
+	if p.isPod {
+		return p.advise(label, task{pod: replaceVolume})
+	}
+	return advise(label, "mailraft boundary token --replace", p.name).withEffect("Prints a join token for the new host.")
+}
+
 var reportedTasks = map[mail.FixTask]task{
 	mail.TaskReload:         reloadMember,
 	mail.TaskShowCrashes:    showCrashes,
@@ -121,6 +140,10 @@ var reportedTasks = map[mail.FixTask]task{
 func (p process) adviseReported(reported []mail.Fix) (fixes []fix) {
 	for _, f := range reported {
 		switch t, isKnown := reportedTasks[f.Task]; {
+		case f.Task == mail.TaskReload && p.isPod:
+			fixes = append(fixes, reconfigurePods)
+		case f.Task == mail.TaskReplace:
+			fixes = append(fixes, p.adviseReplacing(f.Label))
 		case isKnown:
 			fixes = append(fixes, p.advise(f.Label, t))
 		case f.Task == mail.TaskRun:

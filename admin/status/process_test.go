@@ -36,7 +36,7 @@ func TestFixesSuitTheMember(t *testing.T) {
 		{api.MemberReport{IsStandalone: true}, []string{"kill -HUP PID", "mailraft config check", "less LOGFILE"}},
 		{
 			api.MemberReport{IsStandalone: true, IsPod: true},
-			[]string{"kubectl delete pod m2", "kubectl exec m2 -- mailraft config check", "kubectl logs m2"},
+			[]string{"helm upgrade RELEASE CHART --values FILE", "kubectl exec m2 -- mailraft config check", "kubectl logs m2"},
 		},
 	} {
 		b := admintest.New(t)

@@ -104,7 +104,7 @@ func (e *evaluator) adviseFullWitness(witness *api.MemberInfo) []fix {
 	// its disk if all other members have responded and have all of their mail.
 	mayBeMissingMail := func(m api.MemberInfo) bool { return m.ID != witness.ID && !e.reports[m.ID].HasAllMail() }
 	if !slices.ContainsFunc(e.Members, mayBeMissingMail) {
-		return append(fixes, adviseReplacing("Or rejoin it with an empty disk, since the other members have its mail", witness.Name))
+		return append(fixes, e.processOf(witness).adviseReplacing("Or rejoin it with an empty disk, since the other members have its mail"))
 	}
 
 	// If too few disks have free space, the administrator may prefer to risk

@@ -8,6 +8,7 @@ package logbuffer
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"os"
 	"sync"
@@ -115,14 +116,14 @@ func (b *Buffer) Dropped() int {
 	return b.dropped
 }
 
-// Faults returns a warning for the status report if lines were dropped in the
+// Check returns an error for the status report if lines were dropped in the
 // last ten minutes, or nil otherwise.
-func (b *Buffer) Faults() []string {
+func (b *Buffer) Check() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if time.Since(b.lastDrop) > faultWindow {
 		return nil
 	}
-	return []string{"log lines were dropped in the last ten minutes because the log reader stalled; " +
-		"mail is not affected; check systemd-journald or whichever program reads standard error"}
+	return errors.New("log lines were dropped in the last ten minutes because the log reader stalled; " +
+		"mail is not affected; check systemd-journald or whichever program reads standard error")
 }

@@ -33,8 +33,8 @@ func TestStalledReaderLosesOnlyCountedLines(t *testing.T) {
 		for range maxPending/len(line) + 7 {
 			io.WriteString(b, line)
 		}
-		if b.Dropped() != 7 || len(b.Faults()) != 1 {
-			t.Errorf("dropped %d lines, want 7; faults: %q", b.Dropped(), b.Faults())
+		if b.Dropped() != 7 || b.Check() == nil {
+			t.Errorf("dropped %d lines, want 7; fault: %v", b.Dropped(), b.Check())
 		}
 
 		close(r.resumed)
@@ -44,8 +44,8 @@ func TestStalledReaderLosesOnlyCountedLines(t *testing.T) {
 			t.Errorf("the reader got %d bytes, but not all queued lines and then the number of dropped ones", r.text.Len())
 		}
 		time.Sleep(faultWindow)
-		if faults := b.Faults(); faults != nil {
-			t.Errorf("the fault stays: %q", faults)
+		if err := b.Check(); err != nil {
+			t.Errorf("the fault stays: %v", err)
 		}
 	})
 }
@@ -59,8 +59,8 @@ func TestCloseWritesTheLastLines(t *testing.T) {
 		synctest.Wait()
 		io.WriteString(b, "fatal error\n")
 		b.Close()
-		if got := r.text.String(); got != "stopping\nfatal error\n" || b.Faults() != nil {
-			t.Errorf("the reader got %q; faults: %q", got, b.Faults())
+		if got := r.text.String(); got != "stopping\nfatal error\n" || b.Check() != nil {
+			t.Errorf("the reader got %q; fault: %v", got, b.Check())
 		}
 	})
 }

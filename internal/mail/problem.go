@@ -45,6 +45,7 @@ type FixTask string
 const (
 	TaskRun            FixTask = "run" // run the fix's command
 	TaskReload         FixTask = "reload"
+	TaskReplace        FixTask = "replace"
 	TaskShowCrashes    FixTask = "show-crashes"
 	TaskShowDiskErrors FixTask = "show-disk-errors"
 )

@@ -9,7 +9,6 @@ import (
 
 	"mailraft/cluster"
 	"mailraft/internal/mail"
-	"mailraft/internal/phrase"
 	"mailraft/member/config"
 	"mailraft/store"
 	"mailraft/store/raftlog"
@@ -243,7 +242,7 @@ func (id *Identity) DescribeDamage(voters int) (notices []mail.MemberProblem) {
 		repaired := mail.Problemf("repaired-state", "", "repaired its corrupt log or state at %s (%s)", h.At, h.Damage)
 		notices = append(notices, repaired.WithFixes(
 			mail.Fix{Label: "Check for disk errors", Task: mail.TaskShowDiskErrors},
-			ReplaceFix("If you find any, replace the disk and the member", id.Name)))
+			ReplaceFix("If you find any, replace the disk and the member")))
 	}
 
 	damage := id.KnownDamage()
@@ -258,22 +257,22 @@ func (id *Identity) DescribeDamage(voters int) (notices []mail.MemberProblem) {
 		hint = "it is the only voter, so it cannot repair itself; save a backup, stop the member, " +
 			"move its data directory aside, restore this backup or an older one, and salvage its mail"
 		fixes = []mail.Fix{
-			{Label: "Save a backup", Task: mail.TaskRun, Command: "mailraft snapshot save FILE"},
-			{Label: "Once the data directory is moved aside, restore it", Task: mail.TaskRun, Command: "mailraft snapshot restore FILE"},
+			{Label: "Save a backup", Task: mail.TaskRun, Command: "mailraft snapshot save - > FILE"},
+			{Label: "See how to restore it", Command: "mailraft snapshot restore --help"},
 		}
 	case voters == 2:
 		hint = "automatic repair is impossible with only two voters; stop both and recover the cluster on the other one; " +
 			"then rejoin this member with an empty data directory and salvage its mail"
 		fixes = []mail.Fix{
 			{Label: "See how to recover the cluster on the other member", Command: "mailraft boundary recover --help"},
-			ReplaceFix("After the recovery, rejoin "+id.Name, id.Name),
+			ReplaceFix("After the recovery, rejoin " + id.Name),
 		}
 	case reason != nil:
 		hint = fmt.Sprintf("%v; replace it and salvage its mail", reason)
-		fixes = []mail.Fix{ReplaceFix("Replace "+id.Name, id.Name)}
+		fixes = []mail.Fix{ReplaceFix("Replace " + id.Name)}
 	case id.RecentlyRestartedToHeal():
 		hint = "it will retry within an hour (see its log for the cause); if this persists, replace it and salvage its mail"
-		fixes = []mail.Fix{ReplaceFix("If the next attempt fails, replace "+id.Name, id.Name)}
+		fixes = []mail.Fix{ReplaceFix("If the next attempt fails, replace " + id.Name)}
 	default:
 		hint = "it will repair itself once the other members have a quorum without it; start any that are down"
 	}
@@ -281,7 +280,5 @@ func (id *Identity) DescribeDamage(voters int) (notices []mail.MemberProblem) {
 	return append(notices, p.WithFixes(fixes...))
 }
 
-// ReplaceFix returns a fix that replaces the named member.
-func ReplaceFix(label, member string) mail.Fix {
-	return mail.Fix{Label: label, Command: phrase.ShellCommand("mailraft boundary token --replace", member)}
-}
+// ReplaceFix returns a fix that replaces the member that has the problem.
+func ReplaceFix(label string) mail.Fix { return mail.Fix{Label: label, Task: mail.TaskReplace} }

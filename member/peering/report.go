@@ -86,7 +86,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		switch isRecent := p.isRecent(); {
 		case isMember && p.ourDenial != "":
 			const text = "rejected: %s; %s; otherwise, replace it and salvage the mail on its disk"
-			replace := datadir.ReplaceFix("Unless its disk has the newest mail, replace "+p.name, p.name)
+			replace := datadir.ReplaceFix("Unless its disk has the newest mail, replace " + p.name)
 			add(id, p.name, mail.Problemf("rejected", "", text, p.ourDenial, datadir.NewestMailWarning).WithFixes(replace))
 		case isRecent && p.theirDenial != "" && p.isSuspect && !p.isFormer:
 			const text = "rejected by %s, which is not a current member: %s; " +
@@ -125,7 +125,7 @@ func describeCondition(member string, k kind, reason string) mail.MemberProblem 
 	case waiting:
 		const text = "waiting for an administrator: %s; rejoin it, or if the recovery was a mistake, reinstate it"
 		return mail.Problemf("left-out", "", text, reason).WithFixes(
-			datadir.ReplaceFix("Rejoin "+member, member),
+			datadir.ReplaceFix("Rejoin "+member),
 			mail.Fix{Label: "Only if the recovery was a mistake", Task: mail.TaskRun, Command: "mailraft boundary reinstate --help"})
 	}
 	return mail.MemberProblem{}
