@@ -27,7 +27,7 @@ import (
 // An error gives the line and the setting. It never includes a value, because
 // that could be a password, and errors end up in logs and alerts.
 func Decode(data []byte, v any) error {
-	data = toUTF8(data)
+	data = ToUTF8(data)
 	err := json.Unmarshal(data, v, json.RejectUnknownMembers(true))
 	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		return errorAt(data, e.ByteOffset, e.JSONPointer, describeSyntaxError(data, e))
@@ -45,8 +45,8 @@ func Decode(data []byte, v any) error {
 	return err
 }
 
-// toUTF8 removes a byte order mark, and converts the text if that indicates UTF-16.
-func toUTF8(data []byte) []byte {
+// ToUTF8 removes a byte order mark, and converts the text if that indicates UTF-16.
+func ToUTF8(data []byte) []byte {
 	data, _, _ = transform.Bytes(unicode.BOMOverride(transform.Nop), data) // replaces invalid UTF-16 rather than failing
 	return data
 }

@@ -16,7 +16,7 @@ import (
 // ParseDocument parses a file in the format of "directory export". Besides the
 // mistakes that [Decode] catches, it rejects two entries for the same object.
 func ParseDocument(content []byte) (doc Document, err error) {
-	if len(bytes.TrimSpace(toUTF8(content))) == 0 {
+	if len(bytes.TrimSpace(ToUTF8(content))) == 0 {
 		return doc, errors.New("the file is empty")
 	}
 	err = Decode(content, &doc)
@@ -27,7 +27,7 @@ func ParseDocument(content []byte) (doc Document, err error) {
 // applied. Another release may have accepted it, so this allows unknown and
 // repeated names, names in any case, and repeated entries.
 func ParseAppliedDocument(content []byte) (doc Document, err error) {
-	err = json.Unmarshal(toUTF8(content), &doc)
+	err = json.Unmarshal(ToUTF8(content), &doc)
 	return doc, err
 }
 
@@ -43,6 +43,16 @@ func (r *ImportRequest) check(data []byte) error {
 	return checkEntries(data, "/document", doc)
 }
 
+func (r *DirectoryRequest) check(data []byte) error {
+	return cmp.Or(
+		checkEntries(data, "", Document{Domains: r.Domains, NextHops: r.NextHops}),
+		checkUnique(data, "/mailboxes", r.Mailboxes, Mailbox.Key),
+		checkUnique(data, "/groups", r.Groups, AddressGroup.Key),
+	)
+}
+
+func (r *DatabaseRequest) check(data []byte) error { return checkCopies(data, "", r.Copies) }
+
 // checkEntries returns an error if doc, which was decoded from root in data, has
 // two entries for the same object.
 func checkEntries(data []byte, root jsontext.Pointer, doc Document) error {
@@ -54,10 +64,13 @@ func checkEntries(data []byte, root jsontext.Pointer, doc Document) error {
 		checkUnique(data, root+"/next_hops", doc.NextHops, NextHop.Key),
 	)
 	for i, x := range doc.Databases {
-		copies := entryOf(root+"/databases", i) + "/copies"
-		err = cmp.Or(err, checkUnique(data, copies, x.Copies, func(c Copy) string { return c.Name }))
+		err = cmp.Or(err, checkCopies(data, entryOf(root+"/databases", i), x.Copies))
 	}
 	return err
+}
+
+func checkCopies(data []byte, database jsontext.Pointer, copies []Copy) error {
+	return checkUnique(data, database+"/copies", copies, func(c Copy) string { return c.Name })
 }
 
 // checkUnique returns an error if two entries have the same key. They were

@@ -77,3 +77,15 @@ func TestDocumentEncodings(t *testing.T) {
 		}
 	}
 }
+
+func TestRequestsCannotRepeatAnObject(t *testing.T) {
+	for body, request := range map[string]any{
+		`{"next_hops": [{"address": "smtp://out", "tls": "verified"}, {"address": "smtp://out", "tls": "off"}]}`: new(DirectoryRequest),
+		`{"mailboxes": [{"address": "a@x.test"}, {"address": "A@x.test"}]}`:                                      new(DirectoryRequest),
+		`{"copies": [{"name": "a"}, {"name": "a"}]}`:                                                             new(DatabaseRequest),
+	} {
+		if err := Decode([]byte(body), request); err == nil || !strings.Contains(err.Error(), "describes the same object") {
+			t.Errorf("%s: got %v", body, err)
+		}
+	}
+}

@@ -49,7 +49,8 @@ func CheckUnlessApplied(path string, applied tables.SettingsFile) error {
 }
 
 // read opens path anew on every call, since Kubernetes updates a mounted
-// ConfigMap by replacing a symbolic link.
+// ConfigMap by replacing a symbolic link. It returns plain UTF-8, because the
+// cluster stores the content, and release 0.9.0 can't read anything else.
 func read(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	switch {
@@ -60,7 +61,8 @@ func read(path string) ([]byte, error) {
 	case info.Size() > maxSize:
 		return nil, fmt.Errorf("%s is larger than %d KiB; load long address lists with: mailraft directory import FILE", path, maxSize>>10)
 	}
-	return os.ReadFile(path)
+	content, err := os.ReadFile(path)
+	return api.ToUTF8(content), err
 }
 
 // validate checks the syntax, the parameters and the routes.

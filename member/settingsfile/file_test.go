@@ -1,6 +1,7 @@
 package settingsfile
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -47,6 +48,32 @@ func TestAmbiguousFileIsOnlyAcceptedWhileInForce(t *testing.T) {
 		err, digest := CheckUnlessApplied(s.Path, applied), s.ownVote(applied.Digest()).Digest
 		if (err == nil) != isInForce || (digest != "") != isInForce {
 			t.Errorf("%q: got error %v and a vote for %q", content, err, digest)
+		}
+	}
+}
+
+// Release 0.9.0 must be able to read the stored file after a rollback.
+func TestContentHasNoByteOrderMark(t *testing.T) {
+	for _, content := range []string{"\ufeff{}", "\xff\xfe{\x00}\x00"} {
+		path := filepath.Join(t.TempDir(), "settings.json")
+		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := read(path); string(got) != "{}" {
+			t.Errorf("%q: got %q, %v", content, got, err)
+		}
+	}
+}
+
+func TestErrorsHidePasswords(t *testing.T) {
+	for _, format := range []string{
+		`{"next_hops": [{"address": %q}]}`,
+		`{"domains": [{"name": "*", "kind": "relay", "next_hop": %q}]}`,
+		`{"parameters": {"notification-next-hop": %q}}`,
+	} {
+		err := validate(fmt.Appendf(nil, format, "smtp://ann:s3cret@out.test:587"))
+		if err == nil || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("%s: got %v", format, err)
 		}
 	}
 }
