@@ -3,12 +3,17 @@ package admin
 import (
 	"crypto/sha256"
 	"net/http"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"mailraft/admin/api"
+	"mailraft/internal/directory"
 )
 
 // This file implements the API's access log. Most responses can contain
@@ -35,7 +40,7 @@ func (s *Server) logAccess(rt route) http.HandlerFunc {
 		// with the certificate's.
 		requester := api.ChangeRequest{By: c.r.Header.Get(api.HeaderAdministrator)}
 		setRequester(&requester, c.r)
-		request := c.r.Method + " " + c.r.URL.RequestURI()
+		request := c.r.Method + " " + hideLogins(c.r.URL)
 		// Only the routes that return something other than JSON have a media type.
 		isDownload := rt.mediaType != ""
 		if isDownload || s.logged.addIfNew(requester.By+"\n"+request) {
@@ -44,6 +49,20 @@ func (s *Server) logAccess(rt route) http.HandlerFunc {
 		}
 		return rt.handler(c)
 	})
+}
+
+// serverURL matches a path segment or query parameter that names a mail server.
+var serverURL = regexp.MustCompile(`(?i)^(\w+=)?(relay/)?[ls]mtps?://`)
+
+// hideLogins returns u's path and query, without any server address that has a login.
+func hideLogins(u *url.URL) string {
+	uri := u.RequestURI()
+	for _, part := range slices.Concat(strings.Split(u.EscapedPath(), "/"), strings.Split(u.RawQuery, "&")) {
+		if text, _ := url.PathUnescape(part); serverURL.MatchString(text) && directory.Addr(text).CheckNoLogin() != nil {
+			uri = strings.Replace(uri, part, "...", 1)
+		}
+	}
+	return uri
 }
 
 // recentRequests is a set of recently logged requests. It's cleared when it

@@ -59,8 +59,8 @@ func planMailboxHost(base *plan, req api.HostRequest) error {
 	for d := range p.view.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
-				if !c.Addr.IsMaildir() {
-					others = append(others, c.Addr.HostPort())
+				if host := c.Addr.HostPort(); host != "" { // a Maildir or socket has none
+					others = append(others, host)
 				}
 				continue
 			}
@@ -100,7 +100,7 @@ func (p *hostPlan) planCopy(d tables.Database, c api.Copy) {
 
 // isOnHost reports whether c is on host, which may include a port.
 func isOnHost(c api.Copy, host string) bool {
-	return !c.Addr.IsMaildir() && (strings.EqualFold(c.Addr.Hostname(), host) || strings.EqualFold(c.Addr.HostPort(), host))
+	return c.Addr.HostPort() != "" && (strings.EqualFold(c.Addr.Hostname(), host) || strings.EqualFold(c.Addr.HostPort(), host))
 }
 
 // vacate suspends automatic activation of c, unless it's already suspended. If

@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"fmt"
+	"net/http/httptest"
 	"net/url"
 	"slices"
 	"strings"
@@ -115,5 +116,17 @@ func TestAuditRecordSizeIsLimited(t *testing.T) {
 	last := r.Changes[len(r.Changes)-1]
 	if len(r.Changes) != maxAuditChanges || r.Omitted != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {
 		t.Errorf("%d changes and %d more, the last one is %+v", len(r.Changes), r.Omitted, last)
+	}
+}
+
+func TestAccessLogHidesLogins(t *testing.T) {
+	for uri, want := range map[string]string{
+		"/v1/next-hops/smtp:%2F%2Fann:s3cret@out.test/test":         "/v1/next-hops/.../test",
+		"/v1/messages?queue=relay/smtp://ann:s3cret@out.test&max=1": "/v1/messages?...&max=1",
+		"/v1/messages?queue=smtp://out.test&sender=ann@x.test":      "/v1/messages?queue=smtp://out.test&sender=ann@x.test",
+	} {
+		if got := hideLogins(httptest.NewRequest("GET", uri, nil).URL); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
 	}
 }

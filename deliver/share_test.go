@@ -103,7 +103,7 @@ func TestRaisedRateAppliesImmediately(t *testing.T) {
 			t.Fatalf("%d messages are waiting, want 9", n)
 		}
 
-		w.set(func() { w.hops.Store(firstHost, directory.NextHop{Address: firstHost, Rate: "30/1m"}) })
+		w.set(func() { w.hops.Store(directory.Addr(firstHost), directory.NextHop{Address: firstHost, Rate: "30/1m"}) })
 		advance(20 * time.Second)
 		if n := w.waiting(firstHost); n != 0 {
 			t.Errorf("%d messages are still waiting", n)

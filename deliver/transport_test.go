@@ -13,7 +13,9 @@ import (
 
 type fakeProber struct{ Transport }
 
-func (fakeProber) Probe(_ context.Context, addr string) error { return errors.New("probed " + addr) }
+func (fakeProber) Probe(_ context.Context, addr directory.Addr) error {
+	return errors.New("probed " + addr.String())
+}
 
 func TestProbeUsesTransportOfScheme(t *testing.T) {
 	transports := map[string]Transport{"lmtp": fakeProber{}, "smtp": struct{ Transport }{}}

@@ -88,6 +88,14 @@ func checkUnreplicated(p *planning.Plan, d tables.Database, put command.Database
 // remembers the new settings for the rest of the plan, and collects warnings
 // for the caller to add.
 func putDatabase(p *planning.Plan, cluster Cluster, check *verifyCheck, put command.DatabaseChange) error {
+	old, exists := cluster.View.Database(put.Name)
+	for _, c := range put.Copies {
+		isStored := old.Copy(c.Name) != nil && old.Copy(c.Name).Addr == c.Addr
+		if err := c.Addr.CheckNoLogin(); err != nil && !isStored {
+			return api.BadRequestf("copy %s of %s: %v", c.Name, put.Name, err)
+		}
+	}
+
 	put.Op = ops.Put
 	parameterSteps := slices.DeleteFunc(slices.Clone(p.Steps), func(st planning.Step) bool { return st.Kind != command.KindConfigure })
 	results, err := cluster.Try(append(parameterSteps, planning.Step{Kind: command.KindDatabase, Body: put}))
@@ -102,7 +110,6 @@ func putDatabase(p *planning.Plan, cluster Cluster, check *verifyCheck, put comm
 	}
 	next := *results[len(parameterSteps)].Database
 
-	old, exists := cluster.View.Database(put.Name)
 	if err := check.recordAndCheckDatabase(old, next); err != nil {
 		return err
 	}

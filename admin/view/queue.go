@@ -29,10 +29,12 @@ import (
 func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	key := mail.QueueKey(name)
 	switch {
-	case key == mail.EveryQueue, key == mail.UnroutedQueue, key == mail.FailQueue, key.Kind() == mail.QueueRelay:
+	case key == mail.EveryQueue, key == mail.UnroutedQueue, key == mail.FailQueue:
 		return key, nil
+	case key.Kind() == mail.QueueRelay:
+		return relayQueue(v, directory.HopOf(key))
 	case strings.Contains(name, "://"), directory.Addr(name).IsMX():
-		return mail.QueueRelay.Key(name), nil
+		return relayQueue(v, directory.Addr(name))
 	case !strings.Contains(name, "/"):
 		key = mail.QueueDatabase.Key(name)
 	case key.Kind() != mail.QueueDatabase && key.Kind() != mail.QueueResubmit:
@@ -43,6 +45,16 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 		return "", api.NotFoundf("database %q not found", key.Name())
 	}
 	return key.Kind().Key(d.Name), nil
+}
+
+// relayQueue returns hop's queue. It refuses a URL with a password, unless release
+// 0.9.0 has already stored a suspension under that name.
+func relayQueue(v *tables.View, hop directory.Addr) (mail.QueueKey, error) {
+	isSuspended := func(s tables.Suspension) bool { return s.Key == hop.Queue() }
+	if err := hop.CheckNoLogin(); err != nil && !slices.ContainsFunc(slices.Collect(v.Suspensions()), isSuspended) {
+		return "", api.BadRequestf("queue %v", err)
+	}
+	return hop.Queue(), nil
 }
 
 // MinConnections returns the lowest limit on connections that the members can keep

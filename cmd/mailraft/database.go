@@ -127,8 +127,8 @@ func (s *session) parseTime(name string) (mail.Time, error) {
 // copy flags.
 func parseCopy(s *session, text string) (api.Copy, error) {
 	name, addr, _ := strings.Cut(text, "=")
-	if name == "" || addr == "" {
-		return api.Copy{}, usageError("copy %q: expected NAME=ADDRESS, such as a=lmtp://host:24", text)
+	if name == "" || addr == "" || strings.Contains(name, "://") {
+		return api.Copy{}, usageError("copy %q: expected NAME=ADDRESS, such as a=lmtp://host:24", directory.Addr(text))
 	}
 	c := api.Copy{Name: name, Addr: directory.Addr(addr)}
 	err := applyCopyFlags(s, &c)

@@ -239,8 +239,8 @@ func domainKind() objectKind[api.Domain] {
 func editSenderRoutes(d *api.Domain, values []string) error {
 	for _, value := range values {
 		sender, nextHop, ok := strings.CutLast(value, "=") // an address may contain one too
-		if !ok {
-			return usageError("--sender-route: %q is not SENDER=URL, such as @news.example.org=smtp://smarthost:587#news", value)
+		if !ok || strings.Contains(sender, "://") {        // we don't repeat the value, since the URL may contain a password
+			return usageError("--sender-route: want SENDER=URL, such as @news.example.org=smtp://smarthost:587#news")
 		}
 		route := api.SenderRoute{Sender: directory.SenderKey(sender), NextHop: directory.Addr(nextHop)}
 

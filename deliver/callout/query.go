@@ -256,7 +256,7 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 
 	v.shareIfNew(q)
 	if err != nil && v.ctx.Err() == nil {
-		v.Logger.Debug("cannot verify recipient with the mailbox server", "server", q.Server, "error", err)
+		v.Logger.Debug("cannot verify recipient with the mailbox server", "server", q.Server.String(), "error", err)
 	}
 }
 

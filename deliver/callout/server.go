@@ -203,8 +203,9 @@ func (v *Verifier) Problems() (list []mail.MemberProblem) {
 	for _, addr := range slices.Sorted(maps.Keys(v.servers)) {
 		s := v.servers[addr]
 		if domains := s.describeDomains(exists); domains != "" {
-			list = append(list, mail.Problemf("accepts-every-address", addr.String(), "the server for %s (%s) accepts every address in %s, "+
-				"so mail to nonexistent users causes bounces; configure it to reject unknown recipients at RCPT",
+			list = append(list, mail.Problemf("accepts-every-address", addr.String(),
+				"the server for %s (%s) accepts every address in %s, "+
+					"so mail to nonexistent users causes bounces; configure it to reject unknown recipients at RCPT",
 				s.destination, addr, domains))
 		}
 

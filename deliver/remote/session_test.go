@@ -294,6 +294,7 @@ func TestParseTarget(t *testing.T) {
 		"lmtp://mx.example":       {network: "tcp", addr: "mx.example:24", host: "mx.example", lmtp: true},
 		"smtp://[2001:db8::1]":    {network: "tcp", addr: "[2001:db8::1]:25", host: "2001:db8::1"},
 		"smtps://mx.example/":     {network: "tcp", addr: "mx.example:465", host: "mx.example"},
+		"SMTP://mx.example":       {network: "tcp", addr: "mx.example:25", host: "mx.example"},
 		"lmtp:///run/lmtp.sock":   {network: "unix", addr: "/run/lmtp.sock", host: "/run/lmtp.sock", lmtp: true},
 		"lmtps://mx.example:2401": {network: "tcp", addr: "mx.example:2401", host: "mx.example", lmtp: true},
 	} {

@@ -40,13 +40,14 @@ func parseTarget(addr directory.Addr) (target, error) {
 	if err != nil {
 		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	}
-	if !addr.IsSMTP() && !addr.IsLMTP() || u.User != nil || u.RawQuery != "" {
+	normal := directory.Addr(u.String()) // with the scheme in lowercase
+	if !normal.IsSMTP() && !normal.IsLMTP() || u.User != nil || u.RawQuery != "" {
 		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	}
 
 	t := target{
 		network:  "tcp",
-		lmtp:     addr.IsLMTP(),
+		lmtp:     normal.IsLMTP(),
 		host:     u.Hostname(),
 		settings: directory.NextHop{Address: addr},
 	}

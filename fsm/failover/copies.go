@@ -9,6 +9,7 @@ import (
 
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 )
@@ -259,7 +260,7 @@ func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 		return nil
 	case imap == nil:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: invalid IMAP address %q: expected imaps://HOST[:PORT] or imap://HOST[:PORT]",
-			c.Name, d.Name, c.IMAP)
+			c.Name, d.Name, directory.Addr(c.IMAP)) // hides a password
 	case delivery == nil || !strings.EqualFold(imap[1], delivery[1]):
 		return mail.Replyf(501, "5.5.4",
 			"copy %s of %s: IMAP address %s must use the same host as %s so that both reach the same mailboxes",

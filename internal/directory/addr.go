@@ -2,6 +2,7 @@ package directory
 
 import (
 	"cmp"
+	"fmt"
 	"net"
 	"net/netip"
 	"net/url"
@@ -14,7 +15,7 @@ import (
 //
 //   - smtp://HOST:PORT or smtps://HOST:PORT, optionally followed by #LABEL, which
 //     gives the same server a separate queue and separate settings
-//   - lmtp://HOST:PORT or lmtps://HOST:PORT
+//   - lmtp://HOST:PORT or lmtps://HOST:PORT, or lmtp:///PATH for a Unix socket
 //   - mx:DOMAIN, for that domain's MX hosts, or [AnyMX]
 //   - maildir:PATH
 //
@@ -53,7 +54,7 @@ func (a Addr) Queue() mail.QueueKey { return mail.QueueRelay.Key(string(a)) }
 // but many programs take a password there, so people try. It may contain any
 // character, which is why we don't parse a.
 func (a Addr) String() string {
-	if a.IsMaildir() {
+	if a.IsMaildir() || strings.HasPrefix(string(a), "lmtp:///") { // a path
 		return string(a)
 	}
 	scheme, rest, isURL := strings.Cut(string(a), "://")
@@ -71,6 +72,14 @@ func (a Addr) String() string {
 		return prefix + rest[:query] + "?..."
 	}
 	return string(a)
+}
+
+// CheckNoLogin returns an error if a has a login or query.
+func (a Addr) CheckNoLogin() error {
+	if a.String() != string(a) {
+		return fmt.Errorf("%q must not contain a login or query; to log in, give the next hop a credential", a)
+	}
+	return nil
 }
 
 // Scheme returns the part of a before the colon.

@@ -42,7 +42,7 @@ func TestAddrHidesPasswords(t *testing.T) {
 		}
 	}
 
-	for _, address := range []string{"smtp://hop.example:587#news", "mx:", "maildir:/srv/a@b?c"} {
+	for _, address := range []string{"smtp://hop.example:587#news", "mx:", "maildir:/srv/a@b?c", "lmtp:///run/dovecot@main/lmtp"} {
 		if got := Addr(address).String(); got != address {
 			t.Errorf("got %s, want %s", got, address)
 		}

@@ -245,8 +245,8 @@ func checkHopAddress(s Addr, allowed hopSchemes) error {
 		}
 		return nil
 	}
-	if strings.ContainsAny(string(s), "@?") {
-		return fmt.Errorf("%q must not contain a login or query; to log in, give the next hop a credential", s)
+	if err := s.CheckNoLogin(); err != nil {
+		return err
 	}
 
 	server, label, hasLabel := strings.Cut(string(s), "#")

@@ -130,12 +130,12 @@ var importTable = []struct {
 	},
 	{
 		pkg:  "admin/status",
-		only: []string{"admin/api", "admin/view", "fsm", "internal/logbuffer", "internal/metric", "internal/mail", "internal/phrase"},
+		only: []string{"admin/api", "admin/view", "fsm", "internal/directory", "internal/logbuffer", "internal/metric", "internal/mail", "internal/phrase"},
 		why:  "reports the status without changing it",
 	},
 	{
 		pkg:  "admin/console",
-		only: []string{"admin/api", "internal/await", "internal/mail", "internal/phrase"},
+		only: []string{"admin/api", "internal/await", "internal/directory", "internal/mail", "internal/phrase"},
 		why:  "a client of the API, which can run without a member",
 	},
 	{pkg: "admin", but: []string{"admin/admintest"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP, Module + "/store", Module + "/cluster", Module + "/smtpd", Module + "/deliver", Module + "/resubmit", Module + "/internal/pressure", Module + "/member"}, why: "uses only the interfaces that member provides"},
@@ -187,7 +187,7 @@ var importTable = []struct {
 	{pkg: "member/report", only: []string{"admin/api", "admin/view", "cluster", "deliver", "fsm", "resubmit/activemanager", "smtpd", "store/content", "member/config", "member/peering", "member/queue", "internal"}, why: "describes the parts of a member, and changes nothing"},
 	{pkg: "member/rates", only: []string{"admin/api", "cluster", "deliver", "smtpd", "fsm/command", "fsm/tables", "internal/await", "internal/mail"}, why: "stores numbers that the member counts"},
 	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/await", "internal/directory", "internal/pressure", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
-	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit/activemanager", "internal/pressure", "internal/await", "internal/mail"}, why: "reports about copies, and changes nothing"},
+	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit/activemanager", "internal/directory", "internal/pressure", "internal/await", "internal/mail"}, why: "reports about copies, and changes nothing"},
 	{pkg: "member/settingsfile", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm/params", "fsm/tables", "internal/await", "internal/mail"}, why: "decides which file to apply, and leaves the planning to admin"},
 	{pkg: "member/statehash", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm", "internal/await", "internal/mail"}, why: "compares states, and changes no replicated row"},
 	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},

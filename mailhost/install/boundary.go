@@ -102,7 +102,8 @@ func (h *host) copyNextHopSettings(from, to directory.Addr) error {
 		return err
 	}
 	hop.Address = to
-	return h.changeBoundary(string("copy settings from "+from+" to "+to), "/v1/directory", &api.DirectoryRequest{NextHops: []api.NextHop{hop}})
+	purpose := fmt.Sprintf("copy settings from %s to %s", from, to)
+	return h.changeBoundary(purpose, "/v1/directory", &api.DirectoryRequest{NextHops: []api.NextHop{hop}})
 }
 
 // readNextHop returns the next-hop settings for addr, which control how the

@@ -263,9 +263,9 @@ func (w *Watch) recordResult(p *prober, start time.Time, err error, failoverAfte
 			p.since = start
 		}
 		if p.hasResult && err != nil && p.healthy {
-			w.Logger.Warn("copy is not responding", "address", p.addr, "error", err)
+			w.Logger.Warn("copy is not responding", "address", p.addr.String(), "error", err)
 		} else if p.hasResult && err == nil && !p.healthy {
-			w.Logger.Info("copy is responding again", "address", p.addr)
+			w.Logger.Info("copy is responding again", "address", p.addr.String())
 		}
 		await.Signal(w.sendNow)
 	}

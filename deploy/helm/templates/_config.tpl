@@ -133,7 +133,7 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
   {{- range get $settings $list }}
     {{- $name := get . $key | lower }}
     {{- if hasKey $seen $name }}
-      {{- fail (print "settings." $list " repeats " $name ", which is already in that list, or comes from smarthost or lmtp") }}
+      {{- fail (print "settings." $list " repeats " (regexReplaceAll "//.*@" $name "//") ", which is already in that list, or comes from smarthost or lmtp") }}
     {{- end }}
     {{- $_ := set $seen $name true }}
   {{- end }}
