@@ -104,7 +104,8 @@ func (m *Member) credentialNotices() []mail.MemberProblem {
 			const text = "%s; fix that on this member, or if you no longer use this next hop, " +
 				"delete it from the settings file or run: %s"
 			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address.String())
-			notices = append(notices, mail.Problemf("unusable-credential", hop.Address.String(), text, describeLoginError(err), remove).WithFixes(
+			p := mail.Problemf("unusable-credential", hop.Address.String(), text, describeLoginError(err), remove)
+			notices = append(notices, p.WithFixes(
 				mail.Fix{Label: "Fix the credential, then reload " + m.cfg.Name, Task: mail.TaskReload},
 				report.NextHopTest("Then test it", hop.Address)))
 		}
