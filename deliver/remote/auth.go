@@ -166,7 +166,7 @@ func blamesMethod(r mail.Reply, m authMethod) bool {
 // text that contained the password.
 func (s *session) authenticate(c Credential, m authMethod) (r mail.Reply, encoded string, err error) {
 	command := "AUTH " + m.mechanism
-	lines, encoded := c.responses(m.mechanism, "" /* challenge */)
+	_, encoded = c.responses(m.mechanism, "" /* challenge */)
 	isInline := m.initialResponse && len(command+" "+encoded+"\r\n") <= maxCommandLine
 	if isInline {
 		command += " " + encoded
@@ -177,7 +177,7 @@ func (s *session) authenticate(c Credential, m authMethod) (r mail.Reply, encode
 
 	// After an initial response, a challenge means that the server ignored it, so
 	// we repeat it. The exception is the one that explains why a token is invalid.
-	lines, encoded = c.responses(m.mechanism, r.Text)
+	lines, encoded := c.responses(m.mechanism, r.Text)
 	if isInline && m.usesToken && r.Text != "" {
 		lines = lines[1:]
 	}

@@ -137,7 +137,7 @@ func TestHandshakeAlwaysHangs(t *testing.T) {
 			wantResults(t, results, "250")
 			return results[0].Encrypted
 		}
-		if deliver() || deliver() || w.dropped.Load() != 2 {
+		if first, second := deliver(), deliver(); first || second || w.dropped.Load() != 2 {
 			t.Errorf("%d handshakes hung, want 2 and then plaintext", w.dropped.Load())
 		}
 
