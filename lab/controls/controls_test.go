@@ -301,16 +301,17 @@ func hasSubtest(pkg, name string) bool {
 // packageOverrides maps tests that don't follow packageOfTest's rules to their
 // packages.
 var packageOverrides = map[string]string{
-	"TestPartialFailuresAreNotReportedAsOutage":   "./admin/status",
-	"TestEarlierSuccessDoesNotHideFailure":        "./member/queue",
-	"TestMailOutlastsAFailureThatBlocksItsBounce": "./member/queue",
-	"TestUnreturnedMailIsKeptWhileTheStatusWarns": "./member/queue",
-	"TestHealedMemberVotesOnlyWithItsEntries":     "./lab/simulation",
-	"TestFormationHazards":                        "./lab/simulation",
-	"TestSeeds":                                   "./lab/simulation",
-	"TestStandInIsTheLastHolder":                  "./lab/simulation",
-	"TestMemberLeavesAfterBackfill":               "./lab/simulation",
-	"TestQuorumLossIsRecordedAsEvent":             "./admin",
+	"TestPartialFailuresAreNotReportedAsOutage":               "./admin/status",
+	"TestEarlierSuccessDoesNotHideFailure":                    "./member/queue",
+	"TestMailOutlastsAFailureThatBlocksItsBounce":             "./member/queue",
+	"TestUnreturnedMailIsKeptWhileTheStatusWarns":             "./member/queue",
+	"TestHealedMemberVotesOnlyWithItsEntries":                 "./lab/simulation",
+	"TestFormationHazards":                                    "./lab/simulation",
+	"TestSeeds":                                               "./lab/simulation",
+	"TestStandInIsTheLastHolder":                              "./lab/simulation",
+	"TestMemberLeavesAfterBackfill":                           "./lab/simulation",
+	"TestQuorumLossIsRecordedAsEvent":                         "./admin",
+	"TestParametersThatRemoveMailImmediatelyNeedConfirmation": "./admin",
 }
 
 // packageOfTest returns the package that contains test, given the source file
