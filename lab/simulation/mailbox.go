@@ -11,6 +11,7 @@ import (
 	"mailraft/deliver"
 	"mailraft/deliver/dsn"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 
 	"github.com/cespare/xxhash/v2"
@@ -112,9 +113,11 @@ func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.Rec
 	return all
 }
 
+var _ deliver.Prober = (*process)(nil)
+
 // Probe implements deliver.Prober. The mailbox server always responds as long
 // as it's reachable.
-func (p *process) Probe(ctx context.Context, _ string) error {
+func (p *process) Probe(ctx context.Context, _ directory.Addr) error {
 	w := p.machine.world
 	p.sleep(ctx, w.deliveryDelay()/4)
 	p.checkNoWitness()
