@@ -49,9 +49,10 @@ lint:
 test:
 	go test -vet=off ./...
 
+# Many of them wait for timers, so we run more packages at once than there are CPUs.
 ## Run only the tests that "go test -short" skips or cuts down.
 test-long:
-	go test -vet=off $$(go -C lab run ./longtests)
+	go test -vet=off -p 4 $$(go -C lab run ./longtests)
 
 ## Run the default CI steps (.ci/run). Requires root.
 ci:
@@ -123,8 +124,8 @@ SOAKTIME ?= 1h
 # (or STEPS=all), and runs FORMATIONS seeds with several faults each.
 ## Simulate a cluster in virtual time, with disk, network and clock failures.
 sim:
-	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 1h -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$' ./simulation
-	SIM_STEPS=$(STEPS) SIM_FORMATIONS=$(FORMATIONS) go -C lab test -count=1 -timeout 3h -v -run TestFormation ./simulation
+	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -vet=off -count=1 -timeout 1h -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$' ./simulation
+	SIM_STEPS=$(STEPS) SIM_FORMATIONS=$(FORMATIONS) go -C lab test -vet=off -count=1 -timeout 3h -v -run TestFormation ./simulation
 
 ## Run sim for SOAKTIME=1h, then growth with five million messages. Takes hours and 75 GB.
 soak:
