@@ -5,7 +5,7 @@ export CGO_ENABLED ?= 0
 
 E2E = ./e2e/...
 
-.PHONY: build help demo generate check lint test test-long ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
+.PHONY: build help demo generate check lint test test-long pair-test-long ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci pair-scenarios routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
 .PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes decide test-decide relay-soak relay-soak-ci
@@ -50,9 +50,13 @@ test:
 	go test -vet=off ./...
 
 # Many of them wait for timers, so we run more packages at once than there are CPUs.
-## Run only the tests that "go test -short" skips or cuts down.
+## Run only the tests that "go test -short" skips or cuts down, outside mailhost.
 test-long:
-	go test -vet=off -p 4 $$(go -C lab run ./longtests)
+	go test -vet=off -p 4 $$(go -C lab run ./longtests | grep -v '^./mailhost/')
+
+## Run the same for mailhost.
+pair-test-long:
+	go test -vet=off -p 4 $$(go -C lab run ./longtests | grep -e '^-run=' -e '^./mailhost/')
 
 ## Run the default CI steps (.ci/run). Requires root.
 ci:

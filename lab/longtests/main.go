@@ -23,7 +23,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	fmt.Println(strings.Join(args, " "))
+	fmt.Println(strings.Join(args, "\n"))
 }
 
 // selectLongTests returns the arguments for the module in root.
