@@ -5,7 +5,7 @@ export CGO_ENABLED ?= 0
 
 E2E = ./e2e/...
 
-.PHONY: build help demo generate check lint test test-long pair-test-long ci test-lab race macos lint-scripts fuzz controls sim soak e2e scenarios
+.PHONY: build help demo generate check lint test test-long pair-test-long ci test-lab race macos lint-scripts fuzz controls sim pair-sim soak e2e scenarios
 .PHONY: matrix damage torture torture-ci powercut powercut-ci dovecot24 failover mailboxes pair pair-ci pair-scenarios routine replay hosts
 .PHONY: endurance bench site-cost scale shapes growth microbench lab packages image licenses audit pictures freeze release
 .PHONY: check-release contracts replication24 haproxy3 lint-ansible kubernetes decide test-decide relay-soak relay-soak-ci
@@ -128,8 +128,12 @@ SOAKTIME ?= 1h
 # (or STEPS=all), and runs FORMATIONS seeds with several faults each.
 ## Simulate a cluster in virtual time, with disk, network and clock failures.
 sim:
-	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -vet=off -count=1 -timeout 1h -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$' ./simulation
+	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -vet=off -count=1 -timeout 1h -v -run 'TestSeeds$$|TestScenarios$$' ./simulation
 	SIM_STEPS=$(STEPS) SIM_FORMATIONS=$(FORMATIONS) go -C lab test -vet=off -count=1 -timeout 3h -v -run TestFormation ./simulation
+
+## Simulate each failure of a mailbox server's host ROUNDS times, and check the failover.
+pair-sim:
+	SIM_ROUNDS=$(ROUNDS) go -C lab test -vet=off -count=1 -timeout 1h -v -run 'TestHostFaults$$' ./simulation
 
 ## Run sim for SOAKTIME=1h, then growth with five million messages. Takes hours and 75 GB.
 soak:

@@ -57,7 +57,7 @@ func buildLastRelease(t *testing.T) string {
 		{"go", "-C", dir, "build", "-buildvcs=false", "-o", path, "./cmd/mailraft"},
 	} {
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOGC=400")
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v\n%s", cmd, err, out)
 		}

@@ -42,7 +42,7 @@ func Mailraft(path string, edits ...Edit) error {
 
 	for name, path := range map[string]string{"mailraft": path, "mailraft-hook": filepath.Join(filepath.Dir(path), "mailraft-hook")} {
 		cmd := exec.Command("go", "-C", root, "build", "-overlay", overlay, "-o", path, "./cmd/"+name)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOGC=400") // the compiler is faster with a larger heap
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build %s (requires Go and must be run from the source tree): %w\n%s", name, err, out)
 		}
