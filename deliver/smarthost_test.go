@@ -98,9 +98,12 @@ func TestWhichMailOutlastsItsExpiry(t *testing.T) {
 func TestConnectionLimitAfterTheMessageLowersConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const limit = 3
-		var running, refused atomic.Int32
+		var started, running, refused atomic.Int32
 		w := newWorld()
 		w.deliver = func(context.Context, *Attempt) []RecipientResult {
+			// Stagger the deliveries, or the result would depend on the order in
+			// which goroutines that wake up together are scheduled.
+			time.Sleep(time.Duration(started.Add(1)) * time.Microsecond)
 			reply := mail.Reply{Code: 250}
 			if running.Add(1) > limit {
 				refused.Add(1)
