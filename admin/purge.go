@@ -13,7 +13,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
-	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 )
 
@@ -90,7 +89,7 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 		return nil
 	}
 	loss := fmt.Sprintf("this change deletes %s (%s) from the Safety Net; purged mail cannot be resubmitted after a failover",
-		english.Plural(len(ids), "message", ""), humanize.IBytes(uint64(bytes)))
+		english.Plural(len(ids), "message", ""), api.FormatBytes(bytes))
 	if unrestored > 0 {
 		loss += fmt.Sprintf("; users are still missing %d of them after a failover", unrestored)
 	}

@@ -9,7 +9,6 @@ import (
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 
-	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 )
 
@@ -68,7 +67,7 @@ func (r *Replication) DescribeSeeding() string {
 	s := r.Seeding
 	text := fmt.Sprintf("%d of %s done", s.MailboxesDone, english.Plural(s.Mailboxes, "mailbox", ""))
 	if s.Bytes > 0 {
-		text += fmt.Sprintf(", %s of about %s", humanize.IBytes(uint64(s.BytesDone)), humanize.IBytes(uint64(s.Bytes)))
+		text += fmt.Sprintf(", %s of about %s", FormatBytes(s.BytesDone), FormatBytes(s.Bytes))
 	}
 	if s.Remaining > 0 {
 		text += ", about " + mail.FormatDuration(max(s.Remaining.Std().Round(time.Minute), time.Minute)) + " left"

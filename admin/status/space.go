@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dustin/go-humanize"
-
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
@@ -87,7 +85,7 @@ func describeClients(clients []tables.Stored) string {
 	const shown = 3
 	var names []string
 	for _, s := range clients[:min(len(clients), shown)] {
-		names = append(names, fmt.Sprintf("%s (%s)", s.Client.Name, humanize.IBytes(uint64(s.Bytes))))
+		names = append(names, fmt.Sprintf("%s (%s)", s.Client.Name, api.FormatBytes(s.Bytes)))
 	}
 	return strings.Join(names, ", ")
 }
