@@ -252,12 +252,11 @@ func (r *pageRequest) writePage(w http.ResponseWriter, code int, v view) {
 }
 
 // render executes the named template. The output is safe to embed, since
-// html/template has escaped it. Members write UTC timestamps in their messages,
-// so render converts those to local time to match the rest of the page.
+// html/template has escaped it.
 func (c *Console) render(name string, data any) (template.HTML, error) {
 	var b bytes.Buffer
 	err := c.templates.ExecuteTemplate(&b, name, data)
-	return template.HTML(mail.LocalizeTimes(b.String(), time.Local)), err
+	return template.HTML(b.String()), err
 }
 
 // errorStatus returns the HTTP status code of an API error, or 503 for any other error.

@@ -179,6 +179,9 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"percent":  percent,
 		"about":    formatAbout,
 		"words":    strings.Fields,
+		"local": func(sentence string) string { // for our own sentences, in which members write times in UTC
+			return mail.LocalizeTimes(sentence, time.Local)
+		},
 		"commandLine": func(label, host, command string, args ...string) api.Action {
 			return api.Action{Label: label, Host: host, Command: phrase.ShellCommand(command, args...)}
 		},

@@ -114,3 +114,19 @@ func TestPageOfAnUnknownMessageStopsSearching(t *testing.T) {
 		t.Errorf("got %d searches, want one for the page and one for its event stream", n)
 	}
 }
+
+func TestTimesInUsersTextAreNotLocalized(t *testing.T) {
+	const text = "Backup failed at 2026-01-05T09:30:00.250Z"
+	c := startConsole(t)
+	events := []api.Event{{Event: api.TrackDefer, Text: text}}
+	m := api.Message{ID: testID, Subject: text, State: api.StateSafetyNet, Detail: &api.MessageDetail{Events: events}}
+	c.member.set("GET /v1/messages/"+testID.String(), api.OneMessage{Message: m})
+	c.member.set("GET /v1/tracking", api.Tracked{Items: []api.Message{m}})
+
+	for _, path := range []string{"/messages?q=backup", "/messages/" + testID.String()} {
+		_, page := c.get(c.base + path)
+		if n := strings.Count(page, text); n == 0 || n != strings.Count(page, "Backup failed") {
+			t.Errorf("%s shows the text unchanged %d of %d times", path, n, strings.Count(page, "Backup failed"))
+		}
+	}
+}

@@ -16,6 +16,9 @@ func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 		{"from 2026-03-01T09:00:00.000Z\t2026-03-01T10:00:00.000Z.", "from 2026-03-01T10:00:00+01:00\t2026-03-01T11:00:00+01:00."},
 		{"start=2026-03-01T09:00:00.000Z", "start=2026-03-01T10:00:00+01:00"},
 		{"<2026-03-01T09:00:00.000Z@example.test>", "<2026-03-01T09:00:00.000Z@example.test>"},
+		{"since 2026-03-01T09:00:00.000Z: 554 blocked at 2026-03-01T09:00:00.000Z\nfrom 2026-03-01T09:00:00.000Z",
+			"since 2026-03-01T10:00:00+01:00: 554 blocked at 2026-03-01T09:00:00.000Z\nfrom 2026-03-01T10:00:00+01:00"},
+		{"it said 451 4.7.0 wait until 2026-03-01T09:00:00.000Z", "it said 451 4.7.0 wait until 2026-03-01T09:00:00.000Z"},
 		{"2026-13-01T09:00:00.000Z", "2026-13-01T09:00:00.000Z"},
 	} {
 		if got := mail.LocalizeTimes(c.text, zone); got != c.want {

@@ -61,13 +61,17 @@ func (t *Time) UnmarshalText(b []byte) error {
 }
 
 // timeInText matches a timestamp produced by Time.String. It must start a word,
-// so that one embedded in an address or Message-ID doesn't match.
-var timeInText = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)`)
+// so that one embedded in an address or Message-ID doesn't match. To skip those
+// in a quoted SMTP reply, it also matches the reply and the rest of its line,
+// with empty groups.
+var timeInText = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)|` +
+	`(?:(?:^|: |\()[45]\d\d |\b[245]\d\d [245]\.\d).*`)
 
 // LocalizeTimes converts the timestamps in text, as produced by Time.String, to
 // the given time zone. For example, 2026-01-05T09:30:00.250Z might become
 // 2026-01-05T10:30:00+01:00. It operates on text because servers embed
-// timestamps in sentences without knowing the reader's zone.
+// timestamps in sentences without knowing the reader's zone. Only use it for
+// those sentences, and not for a user's text, such as a subject.
 //
 // Readers may paste the result into a command-line flag, so each timestamp
 // includes its UTC offset and means the same thing on any host. Dropping the
