@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/url"
@@ -16,6 +17,8 @@ import (
 	"mailraft/internal/phrase"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/text/runes"
+	"golang.org/x/text/transform"
 )
 
 // messageCommand returns the "message" commands, which inspect individual
@@ -309,7 +312,26 @@ func catMessage(s *session) error {
 	if s.Bool("raw") {
 		q.Set("raw", "true")
 	}
-	return s.download(s.rawOut, apiPath("messages", s.argument, "content"), q, "*/*")
+
+	route := apiPath("messages", s.argument, "content")
+	if !isTerminal(s.rawOut) {
+		return s.download(s.rawOut, route, q, "*/*")
+	}
+	w := transform.NewWriter(s.rawOut, harmlessText())
+	return errors.Join(s.download(w, route, q, "*/*"), w.Close())
+}
+
+// harmlessText returns a transformer that keeps a message from controlling a
+// terminal. It removes CRs, and replaces invalid UTF-8 and the other control
+// characters, except for newlines and tabs.
+func harmlessText() transform.Transformer {
+	replace := func(r rune) rune {
+		if r != '\n' && r != '\t' && mail.IsControl(r) {
+			return '?'
+		}
+		return r
+	}
+	return transform.Chain(runes.Remove(runes.Predicate(func(r rune) bool { return r == '\r' })), runes.Map(replace))
 }
 
 func allMessagesFlag() *cli.BoolFlag {
