@@ -90,7 +90,7 @@ type Filter struct {
 	Member     string          `json:"Member"`
 	Queues     []mail.QueueKey `json:"Queues"` // such as "db/DB1"; see QueueRequest for the syntax
 	States     []State         `json:"States"`
-	NewerThan  Moment          `json:"NewerThan"` // NewerThan and OlderThan bound the time of acceptance
+	NewerThan  Moment          `json:"NewerThan"` // NewerThan and OlderThan bound the time of acceptance or, in tracking, of a failure
 	OlderThan  Moment          `json:"OlderThan"`
 	MinSize    int64           `json:"SizeMin"`    // in bytes
 	MaxSize    int64           `json:"SizeMax"`    // in bytes; 0 means no limit

@@ -95,7 +95,12 @@ func (b *testBoundary) listen(path string) (func(), error) {
 	s.TestLogins = testLogins
 	s.Self = m1
 	s.CatchUp = func(context.Context) error { return nil }
-	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil }
+	s.Tracking = func(_ context.Context, f api.Filter) (found api.Tracked, err error) {
+		if f.Search == "invoice" {
+			found.Items = []api.Message{{Subject: "Invoice 2"}, {Subject: "Invoice 1"}}
+		}
+		return found, nil
+	}
 	srv, done := &http.Server{Handler: s.API()}, make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(l) }()
 	return func() { srv.Close(); <-done }, nil

@@ -70,15 +70,19 @@ func searchTracking(s *session, q url.Values) error {
 		return err
 	}
 
-	var ids []string
-	for _, m := range found.Items {
-		ids = append(ids, m.ID.String())
-	}
-	if s.output == outputID && (found.More || len(found.DescribeGaps()) > 0) {
-		s.errs.println("mailraft: the list is incomplete; run without --output id to see why")
+	if s.output == outputID || s.output == outputJSONLines {
+		if found.More || len(found.DescribeGaps()) > 0 {
+			s.errs.println("mailraft: the list is incomplete; run without --output to see why")
+		}
+		for _, m := range found.Items {
+			if err := printDocument(s, m, m.ID, nil /* printText */); err != nil {
+				return err
+			}
+		}
+		return nil
 	}
 
-	return printDocument(s, found, strings.Join(ids, "\n"), func(w screen) {
+	return printDocument(s, found, nil /* id */, func(w screen) {
 		t := newTable(w, "time\tid\tclient\tsender\trecipient\tresult\tsubject\treply")
 		for _, m := range slices.Backward(found.Items) {
 			t.addRow(trackingRow(m, q)...)

@@ -65,14 +65,17 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	now := v.Applied().Time
 	// The filter asks for messages that are newer than q.NewerThan, older than
 	// q.OlderThan and below the cursor, q.Before. Each is zero if unset.
-	s.since = q.NewerThan.Resolve(now)
+	s.since, s.until = q.NewerThan.Resolve(now), q.OlderThan.Resolve(now)
+	if !slices.ContainsFunc(q.States, isFailure) { // otherwise a message of any age may have failed since then
+		s.oldest = s.since
+	}
 	if len(q.IDs) > 0 {
 		s.onlyID = q.IDs[0]
 	}
 
 	before := mail.NewID(endOfTime, 0, 0)
 	if !q.OlderThan.IsZero() {
-		before = mail.NewID(q.OlderThan.Resolve(now), 0, 0)
+		before = mail.NewID(s.until, 0, 0)
 	}
 	if !q.Before.IsZero() {
 		before = olderID(before, q.Before)
@@ -110,7 +113,8 @@ type searcher struct {
 	query          api.Filter
 	selection      *view.Selection
 	onlyID         mail.ID   // if nonzero, match only this message and its resubmissions (redeliveries)
-	since          mail.Time // earliest time to match
+	since, until   mail.Time // when a message must have arrived or failed; zero if unbounded
+	oldest         mail.Time // earliest arrival that can match
 	tracksSubjects bool
 
 	found        []*tables.Message
@@ -150,7 +154,7 @@ func (s *searcher) readState(after, before mail.ID) {
 	mayRead := s.beginSource(before)
 	for m := range s.view.MessagesBack(after, before) {
 		// MessagesBack includes after itself, so exclude it here.
-		isTooOld := m.ID == after || m.ID.Time() < max(s.since, s.completeFrom)
+		isTooOld := m.ID == after || m.ID.Time() < max(s.oldest, s.completeFrom)
 		if isTooOld || !mayRead(m.ID) {
 			return
 		}
@@ -166,11 +170,11 @@ func (s *searcher) readRecords(before mail.ID) error {
 	mayRead := s.beginSource(before)
 	// Widen both bounds, and apply the exact ones to each record. A record of
 	// rejected mail covers up to an hour, so it can match even if it was
-	// created before s.since. The upper bound includes the cursor's whole
+	// created before s.oldest. The upper bound includes the cursor's whole
 	// millisecond.
 	query := tracking.Query{
 		Terms:  chooseTerms(s.query),
-		Since:  max(hourOf(s.since), s.completeFrom),
+		Since:  max(hourOf(s.oldest), s.completeFrom),
 		Before: mail.NewID(before.Time()+1, 0, 0),
 	}
 	var decodeErr error
@@ -212,7 +216,22 @@ func (s *searcher) matches(m *tables.Message) bool {
 		last = m.Finished // time of the latest rejected attempt
 	}
 	hasID := s.onlyID.IsZero() || m.ID == s.onlyID || m.Request != 0 && m.Origin == s.onlyID
-	return hasID && last >= s.since && s.selection.Match(m)
+	return hasID && s.selection.Match(m) && (last >= s.since || s.failedInInterval(m))
+}
+
+// failedInInterval reports whether the query asks for failures, and one of the
+// recipients that it selects in m failed between s.since and s.until.
+func (s *searcher) failedInInterval(m *tables.Message) bool {
+	selection := s.selection.ForRecipientsOf(m)
+	return slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool {
+		state := api.State(r.State.String())
+		isInInterval := r.Done >= s.since && (s.until == 0 || r.Done < s.until)
+		return isInInterval && isFailure(state) && slices.Contains(s.query.States, state) && selection.MatchRecipient(&r)
+	})
+}
+
+func isFailure(s api.State) bool {
+	return s == api.StateFailed || s == api.StateExpired || s == api.StateResubmitFailed
 }
 
 // finishPage merges and deduplicates the matches from all sources, and trims

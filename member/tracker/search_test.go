@@ -253,3 +253,43 @@ func TestRecordsOfSubaddressesAreFoundByTheirUser(t *testing.T) {
 		}
 	}
 }
+
+func TestFailuresAreFoundByWhenTheyHappened(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	id := b.accept("gone@example.org", "")
+	follow(t, tr)
+	b.at.Time = b.at.Time.Add(3 * time.Hour)
+	b.apply(func(t *tables.Tx) {
+		e := t.OpenMessage(id)
+		e.Status, e.Finished = tables.StatusAcknowledged, t.Now()
+		e.Recipients[0].State, e.Recipients[0].Done = tables.Failed, t.Now()
+		t.Save(e)
+	})
+	follow(t, tr)
+
+	failed, at := []api.State{api.StateFailed}, b.at.Time
+	moment := func(d time.Duration) api.Moment { return api.MomentAt(at.Add(d)) }
+	for _, when := range []string{"in the Safety Net", "after its hold time"} {
+		for name, c := range map[string]struct {
+			query api.Filter
+			want  int
+		}{
+			"since the last poll":   {api.Filter{States: failed, NewerThan: moment(-time.Minute)}, 1},
+			"around the failure":    {api.Filter{States: failed, NewerThan: moment(0), OlderThan: moment(time.Second)}, 1},
+			"around the arrival":    {api.Filter{States: failed, NewerThan: moment(-4 * time.Hour), OlderThan: moment(-time.Hour)}, 1},
+			"between the two":       {api.Filter{States: failed, NewerThan: moment(-time.Hour), OlderThan: moment(0)}, 0},
+			"after the failure":     {api.Filter{States: failed, NewerThan: moment(time.Millisecond)}, 0},
+			"without asking for it": {api.Filter{NewerThan: moment(-time.Minute)}, 0},
+		} {
+			if got := search(t, tr, c.query); len(got) != c.want {
+				t.Errorf("%s, %s: found %q, want %d", when, name, got, c.want)
+			}
+		}
+		b.apply(func(t *tables.Tx) {
+			if e := t.OpenMessage(id); e != nil {
+				t.Drop(e)
+			}
+		})
+	}
+}
