@@ -272,30 +272,53 @@ func isRelayInUse(v *tables.View, queue mail.QueueKey) bool {
 	return v.HasParked(queue) || hop == v.Params().NotificationNextHop
 }
 
-// planQueueRetry plans an immediate retry of the deferred messages in the
-// selected queues. This doesn't bypass the circuit breaker, so mail for an
-// unreachable destination still waits up to a minute for the next probe.
-func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
-	deferred := map[mail.QueueKey][]mail.ID{}
-	for member := range p.view.Members() { // each member has separate queues for the messages it delivers
-		for _, key := range p.view.QueuedDestinations(member.ID) {
-			// Collect the messages whose next attempt is in the future. DSNs
-			// are always due, so there's nothing to retry in DSNQueue.
-			for entry := range p.view.QueueEntries(member.ID, key) {
-				if key != mail.DSNQueue && entry.Next > p.now {
-					deferred[key] = append(deferred[key], entry.ID)
+// retriedMail is the mail that a retry of one queue affects.
+type retriedMail struct {
+	messages int
+	ids      []mail.ID // those that need a change in the state
+}
+
+// findRetriedMail returns the mail that's waiting for a delivery, by queue.
+//
+// Mail that's already due may be waiting for a circuit breaker. Retrying any
+// message makes the members probe its destination, so we only include one of
+// them: the last, since a retry moves it to the end of the line.
+func findRetriedMail(v *tables.View, now mail.Time) map[mail.QueueKey]retriedMail {
+	found := map[mail.QueueKey]retriedMail{}
+	for member := range v.Members() { // each member has separate queues for the messages it delivers
+		for _, key := range v.QueuedDestinations(member.ID) {
+			if key == mail.DSNQueue || key == mail.FailQueue { // these never wait
+				continue
+			}
+
+			r, lastDue := found[key], mail.ID{}
+			for entry := range v.QueueEntries(member.ID, key) {
+				r.messages++
+				if entry.Next > now {
+					r.ids = append(r.ids, entry.ID)
+				} else {
+					lastDue = entry.ID
 				}
 			}
+			if len(r.ids) == 0 && !lastDue.IsZero() {
+				r.ids = append(r.ids, lastDue)
+			}
+			found[key] = r
 		}
 	}
+	return found
+}
 
+// planQueueRetry plans an immediate retry of the messages in the selected queues.
+func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
+	retried := findRetriedMail(p.view, p.now)
 	keys := req.Keys
 	if req.All {
-		keys = slices.Sorted(maps.Keys(deferred))
+		keys = slices.Sorted(maps.Keys(retried))
 	}
 
 	for _, k := range keys {
-		if deferred[k] == nil { // k may be shorthand, such as a database name
+		if retried[k].messages == 0 { // k may be shorthand, such as a database name
 			if k, err = view.QueueName(p.view, string(k)); err != nil {
 				return err
 			}
@@ -305,10 +328,10 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 			Kind:   ops.Queue,
 			Name:   string(k),
 			Action: ops.Retry,
-			To:     english.Plural(len(deferred[k]), "message", ""),
+			To:     english.Plural(retried[k].messages, "message", ""),
 		}
-		if len(deferred[k]) == 0 {
-			item = skipItem(item, "no deferred messages")
+		if retried[k].messages == 0 {
+			item = skipItem(item, "no queued messages")
 		} else {
 			p.warnSuspended(k)
 		}
@@ -316,7 +339,7 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 
 		// A queue is shown as one item, but a log entry can only cover so many
 		// messages and recipients, so add a command for each batch.
-		for _, batch := range p.view.Batches(deferred[k], idsPerEntry) {
+		for _, batch := range p.view.Batches(retried[k].ids, idsPerEntry) {
 			p.AddStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,
 				IDs:    batch,
@@ -325,7 +348,7 @@ func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
 				By:     req.By,
 			})
 		}
-		delete(deferred, k) // avoid duplicate log entries if the request repeats a name
+		delete(retried, k) // avoid duplicate log entries if the request repeats a name
 	}
 	return nil
 }

@@ -43,6 +43,8 @@ type FSM struct {
 	lastWorkIndex    atomic.Uint64 // see LastWorkIndex
 	lastControlIndex atomic.Uint64 // see LastControlIndex
 
+	retried chan mail.QueueKey // see Retried
+
 	scanStarts tables.ScanStarts // where scans of time-ordered indexes can start, to skip deleted keys
 
 	mu        sync.Mutex
@@ -56,6 +58,7 @@ type FSM struct {
 // unknown kind.
 func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
 	f := &FSM{db: db, fatal: fatal, log: log, scanStarts: tables.ScanStarts{}, changed: make(chan struct{})}
+	f.retried = make(chan mail.QueueKey, maxRetried)
 	v := f.View()
 	defer v.Close()
 	f.applied = v.Applied()
@@ -117,6 +120,13 @@ func (f *FSM) recordScheduled(keys []tables.Key) {
 		}
 	}
 }
+
+// maxRetried is how many queues can wait to be received from Retried.
+const maxRetried = 1000
+
+// Retried returns a channel with the queues in which an administrator has asked
+// for a retry. It drops those that don't fit, so they're only hints.
+func (f *FSM) Retried() <-chan mail.QueueKey { return f.retried }
 
 // DirectoryChanges returns a counter that increases when domains, mailboxes or
 // groups change, meaning that queued mail may need to be rerouted.
@@ -253,6 +263,12 @@ func (f *FSM) commit(t *tables.Tx) {
 	}
 	if t.ScanStarts == nil { // t wrote a key dated in the past, which scans would skip if we kept f.scanStarts
 		clear(f.scanStarts)
+	}
+	for _, queue := range t.Retried {
+		select {
+		case f.retried <- queue:
+		default:
+		}
 	}
 	f.recordScheduled(t.Scheduled) // after the commit, but before setPosition wakes TakeScheduled's caller
 	f.setPosition(t.At)

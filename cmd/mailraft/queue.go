@@ -31,7 +31,7 @@ func queueCommand() *cli.Command {
 		queueChange(ops.Suspend, "suspend delivery to destinations; new mail is still accepted and does not expire while suspended"),
 		queueChange(ops.Resume, "resume delivery to suspended destinations\n"+
 			"--all undoes \"queue suspend --all\". Queues that were suspended by name stay suspended."),
-		queueChange(ops.Retry, "retry deferred messages now"),
+		queueChange(ops.Retry, "retry queued messages now, even if their server was down"),
 	)
 }
 
