@@ -95,6 +95,7 @@ func planImport(p *plan, req api.ImportRequest) (skippedForwards []string, err e
 		Confirm:  p.confirmation(req.Confirm),
 		Reason:   req.Reason,
 		Database: req.Database,
+		Declared: req.Document.Domains,
 		Source: planner.Source{
 			Name:            req.Source,
 			ListsRecipients: req.ListsRecipients,

@@ -69,6 +69,7 @@ func (s *Server) planSettingsFile(ctx context.Context, old, next api.Document, r
 	return planner.Plan(s.plannerInput(ctx, v), planner.ChangedSettings(v, old, next), planner.Options{
 		Remove:              planner.FindUndeclared(v, old, next),
 		Reason:              reason,
+		Declared:            next.Domains,
 		AllowNextHopChanges: true,
 		KeepNeededNextHops:  true,
 	})

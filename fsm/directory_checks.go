@@ -78,8 +78,10 @@ func DomainWarnings(t tables.Tables, c command.Directory) (warnings []string) {
 		key := directory.DomainKey(name)
 		old, _ := t.Domain(key)
 		updated, remains := after(key)
+		route, _ := after(directory.DefaultRoute)
+		takesDefaultRoute := old.Kind == directory.Outgoing && route.IsRelayed()
 		for _, hop := range old.NextHops() {
-			if !remains && wouldStrandMail(t, old, hop, c.Domains, after) {
+			if !remains && !takesDefaultRoute && wouldStrandMail(t, old, hop, c.Domains, after) {
 				warnings = append(warnings, fmt.Sprintf(
 					"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
 					name, hop))

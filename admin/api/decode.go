@@ -81,7 +81,7 @@ func describeType(t reflect.Type) string {
 	case reflect.TypeFor[directory.TLSPolicy]():
 		return `"off", "may", "required" or "verified" (dane is not supported)`
 	case reflect.TypeFor[directory.DomainKind]():
-		return `"accepted" or "relay"`
+		return `"accepted", "relay" or "outgoing"`
 	case reflect.TypeFor[mail.Duration]():
 		return `a duration, such as "90s" or "1d12h"`
 	case reflect.TypeFor[mail.Time]():

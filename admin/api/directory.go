@@ -24,10 +24,11 @@ type (
 
 // Domain kinds. Mail for an Accepted domain is delivered to our mailbox
 // databases. Mail for a Relay domain is passed on to another server, its next
-// hop.
+// hop. So is mail for an Outgoing domain, but only from clients that may relay.
 const (
 	Accepted = directory.Accepted
 	Relay    = directory.Relay
+	Outgoing = directory.Outgoing
 )
 
 // Resolution describes a recipient that an address resolves to, and where its

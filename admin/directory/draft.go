@@ -81,6 +81,7 @@ func (d *draft) addDomains(domains []api.Domain, remove []api.ObjectName) {
 		// Unlike Domain, StoredDomain omits settings inherited from the
 		// database, which would look like changes.
 		old, ok := d.view.StoredDomain(x.Key())
+		x = d.settleKind(old, x)
 		item := api.ChangeItem{Kind: ops.Domain, Name: x.Name, From: formatDomain(old), To: formatDomain(x)}
 		item = d.checkChange(item, ok, x.Validate(), x.Database)
 		d.editDomain(item, func(c *command.Directory) { c.Domains = append(c.Domains, x) })

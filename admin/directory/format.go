@@ -20,6 +20,9 @@ func formatDomain(d api.Domain) string {
 	if d.AnyMailbox {
 		s += " any-mailbox"
 	}
+	if d.AnyClient {
+		s += " any-client"
+	}
 	if d.Verify {
 		s += " verify"
 	}

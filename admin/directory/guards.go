@@ -149,7 +149,7 @@ type withPlannedHops struct {
 // Domain implements directory.Lookup.
 func (l withPlannedHops) Domain(key string) (api.Domain, bool) {
 	x, exists := l.Lookup.Domain(key)
-	if next, _ := l.planned.Domain(key); x.Kind == api.Relay && next.Kind == api.Relay {
+	if next, _ := l.planned.Domain(key); x.IsRelayed() && next.IsRelayed() {
 		x.NextHop = next.NextHop
 	}
 	return x, exists
@@ -231,6 +231,11 @@ func (d *draft) guardUnlisted(after *plannedDirectory) {
 // intendsToMove reports whether the plan clearly means to change what happens to
 // mail for unlisted, which stands for the unlisted addresses in domain x.
 func (d *draft) intendsToMove(x api.Domain, unlisted string, after *plannedDirectory) bool {
+	resolved, isSingle := directory.ResolveOne(after, unlisted)
+	if x.Kind == api.Outgoing && resolved.Kind == directory.ToRelay { // it's someone else's mail, and still has a way out
+		return true
+	}
+
 	hadCatchAll := len(resolveCatchAll(d.view, unlisted)) > 0
 	if !d.opts.AllowRerouting {
 		// A catch-all may move to another mailbox, since it doesn't receive real
@@ -240,7 +245,6 @@ func (d *draft) intendsToMove(x api.Domain, unlisted string, after *plannedDirec
 
 	// Each address must still reach its own user.
 	next, remains := after.Domain(x.Key())
-	resolved, isSingle := directory.ResolveOne(after, unlisted)
 	switch {
 	case !remains:
 		return false

@@ -90,7 +90,7 @@ func (d *draft) plannedRoutes(doc api.Document) map[string]directory.Addr {
 	domainAfter := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 	for _, x := range append(slices.Collect(d.view.Domains()), d.domainChanges.Domains...) {
 		planned, _ := domainAfter(x.Key())
-		if planned.Kind == directory.Relay {
+		if planned.IsRelayed() {
 			routes["domain "+x.Key()] = planned.NextHop
 		}
 		for _, r := range planned.SenderRoutes {

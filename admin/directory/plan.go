@@ -60,6 +60,9 @@ type Options struct {
 	// AllowNextHopChanges lets a relay domain change its next hop without that
 	// counting as moving its addresses.
 	AllowNextHopChanges bool
+	// Declared lists the domains in the file being applied. Files from version
+	// 0.9.0 lack Domain.AnyClient, so their "relay" counts as a choice.
+	Declared []api.Domain
 	// KeepNeededNextHops keeps or resets a next hop that can't be removed
 	// safely, instead of rejecting the change.
 	KeepNeededNextHops bool
@@ -123,6 +126,7 @@ func Plan(c Cluster, doc api.Document, opts Options) (Result, error) {
 	d.addDomains(doc.Domains, opts.Remove.Objects)
 	d.removeNextHops(doc)
 	d.guardRoutes(doc)
+	d.guardOutlets(doc)
 	if opts.Source.Name == "" {
 		d.putAddresses(doc)
 	} else {

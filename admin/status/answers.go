@@ -31,6 +31,9 @@ func (e *evaluator) defaultAnswers() api.Answers {
 			english.Plural(b.Holders, "member", ""), b.Tolerance, b.Voters)),
 	}
 
+	if e.domains.isEmpty {
+		a.Accepted = awaitingDomains
+	}
 	if b.Voters == 1 { // evaluateMinVoters also adds a problem if min-voters is more than 1
 		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}
 	}
@@ -40,6 +43,9 @@ func (e *evaluator) defaultAnswers() api.Answers {
 // healthyHeadline returns the headline for a cluster with no problems.
 func healthyHeadline(st *api.Status) string {
 	text := "Mail is flowing. "
+	if st.Answers.Accepted.Value == awaitingDomains.Value {
+		text = noDomains + " "
+	}
 
 	// Draining is deliberate, so it's worth mentioning but isn't a problem.
 	anyDrained := false

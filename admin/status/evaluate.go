@@ -120,6 +120,7 @@ type facts struct {
 	stuckDSNs                  stuckDSNs            // bounces and other DSNs that can't be sent
 	hasDefaultRoute            bool                 // the directory has the domain "*"
 	hasBounceRoute             bool                 // DSNs can reach senders in other domains
+	domains                    domainFacts          // see domains.go
 	stuckOnError, stuckOnQuota stuckMailboxes       // mailboxes with mail deferred for hours, by an error or by their quota
 	stalledHops                []stalledHop         // see stalls.go
 	relay                      relayFacts           // next hops and the mail that they reject

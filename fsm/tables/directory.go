@@ -76,6 +76,14 @@ func (t Tables) HasDefaultRoute() bool {
 	return exists
 }
 
+// HasDomains reports whether the directory has any domain, counting "*".
+func (t Tables) HasDomains() bool {
+	for range t.keySuffixes(directoryKey(dirDomain)) {
+		return true
+	}
+	return false
+}
+
 // RoutedHops returns the next hops that the directory sends mail to, by key.
 func (t Tables) RoutedHops() map[directory.Addr]bool {
 	hops := map[directory.Addr]bool{}

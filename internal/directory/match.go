@@ -138,7 +138,7 @@ func (m match) destination(l Lookup) Resolved {
 	// domain. Every domain must accept postmaster, though (RFC 5321 §4.5.1).
 	case d.RejectsUnlisted() && !isPostmaster(a):
 		return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}
-	case d.Kind == Relay:
+	case d.IsRelayed():
 		return d.relay(a)
 	}
 
@@ -166,7 +166,7 @@ func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
 	// left over from before the domain started relaying everything (no
 	// ListedOnly). It can still be reached through an alias in another domain, and
 	// keeps using its own database if it has one.
-	case home.Kind == Relay && (home.ListedOnly || database == ""):
+	case home.IsRelayed() && (home.ListedOnly || database == ""):
 		a.Local += detail
 		r := home.relay(a)
 		r.IsSubaddress = detail != ""
@@ -199,7 +199,7 @@ func UsableDetail(l Lookup, mailbox, detail string) string {
 func (d Domain) relay(a mail.Address) Resolved {
 	_, detail := d.cutDetail(a)
 	return Resolved{Address: a.String(), Kind: ToRelay, IsSubaddress: detail != "",
-		NextHop: d.nextHopFor(a), HasDomainRoute: d.Name != DefaultRoute}
+		NextHop: d.nextHopFor(a), HasDomainRoute: d.Kind == Relay && d.Name != DefaultRoute}
 }
 
 // cutDetail splits the subaddress user+detail@domain into user@domain and

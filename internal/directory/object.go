@@ -49,9 +49,10 @@ type DomainKind uint8
 const (
 	Accepted DomainKind = 1 // its mail is delivered to the cluster's mailbox databases
 	Relay    DomainKind = 2 // mail from any client is relayed to its next hop
+	Outgoing DomainKind = 3 // someone else's domain, for which its next hop replaces the default route; needs format 2
 )
 
-var domainKinds = map[DomainKind]string{Accepted: "accepted", Relay: "relay"}
+var domainKinds = map[DomainKind]string{Accepted: "accepted", Relay: "relay", Outgoing: "outgoing"}
 
 // String returns the kind's lowercase name.
 func (k DomainKind) String() string { return domainKinds[k] }
@@ -61,15 +62,13 @@ func (k DomainKind) MarshalText() ([]byte, error) { return []byte(k.String()), n
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (k *DomainKind) UnmarshalText(b []byte) error {
-	switch string(b) {
-	case "accepted":
-		*k = Accepted
-	case "relay":
-		*k = Relay
-	default:
-		return fmt.Errorf("kind: must be accepted or relay, got %q", b)
+	for kind, name := range domainKinds {
+		if name == string(b) {
+			*k = kind
+			return nil
+		}
 	}
-	return nil
+	return fmt.Errorf("kind: must be accepted, relay or outgoing, got %q", b)
 }
 
 // DefaultRoute is the name of the Domain entry that covers all unlisted
@@ -83,7 +82,8 @@ func (k *DomainKind) UnmarshalText(b []byte) error {
 // database.
 const DefaultRoute = "*"
 
-// Domain is a domain that the cluster accepts mail for, or the default route.
+// Domain is a domain that the cluster accepts or routes mail for, or the default
+// route.
 type Domain struct {
 	Name string     `cbor:"1,keyasint" json:"name"`
 	Kind DomainKind `cbor:"2,keyasint" json:"kind"`
@@ -95,10 +95,10 @@ type Domain struct {
 	// mailboxes do, because mail for postmaster must always be accepted (RFC
 	// 5321 §4.5.1).
 	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
-	// NextHop is where a relay domain's mail is sent: smtp://host:port,
-	// smtps://host:port, mx:DOMAIN for that domain's MX hosts, or a bare mx:
-	// for those of the recipient's domain. A next hop entry in the directory
-	// may hold connection settings for this address.
+	// NextHop is where a relay or outgoing domain's mail is sent:
+	// smtp://host:port, smtps://host:port, mx:DOMAIN for that domain's MX hosts,
+	// or a bare mx: for those of the recipient's domain. A next hop entry in the
+	// directory may hold connection settings for this address.
 	NextHop Addr `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
 	// Verify checks unlisted recipients with the mailbox server or next hop, so
 	// that they don't have to be added to the directory.
@@ -113,7 +113,34 @@ type Domain struct {
 	// SenderRoutes replace NextHop for some senders. Only the default route can
 	// have them.
 	SenderRoutes []SenderRoute `cbor:"9,keyasint,omitempty" json:"sender_routes,omitempty"`
+	// AnyClient confirms that anyone may send mail for a relay domain, even if it
+	// then leaves through a login or goes to MX hosts. It doesn't affect routing.
+	AnyClient bool `cbor:"10,keyasint,omitempty" json:"any_client,omitempty" format:"2"`
 }
+
+// IsRelayed reports whether d's mail goes to its next hop.
+func (d Domain) IsRelayed() bool { return d.Kind == Relay || d.Kind == Outgoing }
+
+// Outlets returns the keys of the next hops through which a stranger's mail for d
+// would leave in our name: MX hosts, and servers that we log in to. hopAt looks
+// up a next hop's settings.
+func (d Domain) Outlets(hopAt func(Addr) (NextHop, bool)) (outlets []Addr) {
+	if d.Kind != Relay || d.Name == DefaultRoute {
+		return nil
+	}
+
+	first, _ := hopAt(d.NextHop)
+	for _, a := range []Addr{d.NextHop, first.Fallback} {
+		if h, _ := hopAt(a); a.IsMX() || h.Credential != "" {
+			outlets = append(outlets, a.Key())
+		}
+	}
+	return outlets
+}
+
+// ChecksRecipients reports whether a relay domain has a recipient list or
+// verification.
+func (d Domain) ChecksRecipients() bool { return d.ListedOnly || d.Verify }
 
 // CanListAddresses reports whether the directory can hold mailboxes and groups for d.
 func (d Domain) CanListAddresses() bool { return d.Kind == Accepted || d.ListedOnly }
@@ -160,7 +187,13 @@ func (d Domain) Validate() error {
 	case d.Name != DefaultRoute && !isValidDomain(d.Name):
 		return fmt.Errorf("name: %q is not a domain name", d.Name)
 	case d.ListedOnly && (d.Kind != Relay || d.Name == DefaultRoute):
-		return errors.New("listed_only: only valid for a named domain with a next hop")
+		return errors.New("listed_only: only valid for a named relay domain")
+	case d.AnyClient && (d.Kind != Relay || d.Name == DefaultRoute):
+		return errors.New("any_client: only valid for a named relay domain")
+	case d.Kind == Outgoing && d.Name == DefaultRoute:
+		return errors.New("kind: must be relay for the default route, which only takes outgoing mail anyway")
+	case d.Kind == Outgoing && d.Verify:
+		return errors.New("verify: not allowed for an outgoing domain")
 	case d.Delimiters != NoDelimiters && strings.Trim(d.Delimiters, ValidDelimiters) != "":
 		return fmt.Errorf("delimiters: %q contains characters other than + - _ . =", d.Delimiters)
 	}
@@ -174,12 +207,12 @@ func (d Domain) Validate() error {
 			return errors.New("next_hop: not allowed for an accepted domain")
 		}
 		return checkName("database", d.Database)
-	case Relay:
+	case Relay, Outgoing:
 		if d.AnyMailbox {
-			return errors.New("any_mailbox: not allowed for a relay domain")
+			return errors.New("any_mailbox: not allowed for a domain with a next hop")
 		}
 		if d.Database != "" {
-			return errors.New("database: not allowed for a relay domain")
+			return errors.New("database: not allowed for a domain with a next hop")
 		}
 		if d.Verify && (d.Name == DefaultRoute || d.NextHop.IsMX()) {
 			return errors.New("verify: requires a next hop with an explicit address, " +
@@ -190,7 +223,7 @@ func (d Domain) Validate() error {
 		}
 		return nil
 	}
-	return fmt.Errorf("kind: must be accepted or relay, got %d", d.Kind)
+	return fmt.Errorf("kind: must be accepted, relay or outgoing, got %d", d.Kind)
 }
 
 // Key returns the directory key for m's primary address.
@@ -271,6 +304,8 @@ func CheckAddressDomain(lookup func(key string) (Domain, bool), address string) 
 		}
 		return fmt.Errorf("domain %s is not in the directory; add it first: %s",
 			DomainKey(a.Domain), phrase.ShellCommand("mailraft directory domain add", args...))
+	case d.Kind == Outgoing:
+		return fmt.Errorf("%s is an outgoing domain, so its addresses are not ours", d.Name)
 	case !d.CanListAddresses():
 		return fmt.Errorf("all mail for %s is relayed to %s; to reject all addresses that are not listed in the directory, run: %s",
 			d.Name, d.NextHop, phrase.ShellCommand("mailraft directory domain set", d.Name, "--listed-only"))

@@ -19,7 +19,8 @@ import (
 //     lists the domain's recipients (Domain.ListedOnly), they're matched first, as
 //     for an accepted domain.
 //  3. Any other domain uses the default route ("*"), if there is one. It can
-//     lead to either a next hop or a database.
+//     lead to either a next hop or a database. An outgoing domain has a next hop
+//     of its own, but otherwise counts as one of these.
 
 // Lookup provides read access to the directory as of a single log index. Its
 // methods take normalized keys (see [Key] and [DomainKey]) and return false if
@@ -72,7 +73,7 @@ type Resolved struct {
 	Detail         string      // for ToMailbox: subaddress suffix such as "+shop", unless Address already includes it
 	IsSubaddress   bool        // Address itself includes a detail; see ForResolved
 	NextHop        Addr        // for ToRelay
-	HasDomainRoute bool        // for ToRelay: NextHop comes from a listed domain, not the default route
+	HasDomainRoute bool        // for ToRelay: NextHop comes from a relay domain, not an outgoing one or the default route
 	Reply          *mail.Reply // for Failed: the reason
 	Via            []string    // up to 16 groups that Address was expanded from, outermost first; read-only
 }
@@ -94,9 +95,9 @@ func (r Resolved) Key() string {
 // expanding up to limit group members. If remaining is not empty, pass it to
 // [Expand] to continue.
 //
-// mayRelay specifies whether the client may send to unlisted domains. If it's
-// false, envelope recipients in those domains fail, but group members can still
-// use the default route.
+// mayRelay specifies whether the client may send to domains that aren't ours. If
+// it's false, envelope recipients in those domains fail, but group members can
+// still be relayed.
 //
 // Each recipient is returned only once. One that appears both in the envelope
 // and in a group is attributed to the envelope, and one that appears in several
@@ -119,7 +120,7 @@ func Resolve(l Lookup, recipients []string, mayRelay bool, limit int) (resolved 
 
 		r, g := resolveAddress(l, a)
 		if g == nil {
-			if _, listed := lookupDomain(l, a); !listed && !mayRelay {
+			if !mayRelay && !IsInOwnDomain(l, a) {
 				r = Resolved{Address: a.String(), Kind: Failed, Reply: relayDenied(a)}
 			}
 			r.Original = original
@@ -219,6 +220,13 @@ func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 	return l.Domain(key)
 }
 
+// IsInOwnDomain reports whether a is in an accepted or relay domain, so that any
+// client may send to it.
+func IsInOwnDomain(l Lookup, a mail.Address) bool {
+	d, isListed := lookupDomain(l, a)
+	return isListed && d.Kind != Outgoing
+}
+
 // Relocate returns the current destination for a recipient that was resolved
 // earlier, so that queued mail can follow a change to the directory. An address
 // in a relay domain always goes to that domain's next hop. For any other,
@@ -251,7 +259,7 @@ func Relocate(l Lookup, address string, domainWasListed bool) (r Resolved, ok bo
 	// database, so m.destination could only relay the mail or fail it.
 	case domainWasListed && !m.hasDomain:
 		return r, false
-	case m.domain.Kind == Relay: // we've accepted the mail, so relay it even if the address is now unlisted
+	case m.domain.IsRelayed(): // we've accepted the mail, so relay it even if the address is now unlisted
 		return m.domain.relay(a), true
 	case m.group != nil && !m.group.IncludesSelf():
 		return r, false

@@ -435,3 +435,26 @@ func TestIsOwnAddress(t *testing.T) {
 		}
 	}
 }
+
+func TestOutgoingDomainIsOnlyForClientsThatMayRelay(t *testing.T) {
+	const hop = "smtp://provider.example:587"
+	l := example()
+	l.domains["big.example"] = Domain{Name: "big.example", Kind: Outgoing, NextHop: hop}
+	delete(l.domains, DefaultRoute)
+
+	for _, local := range []string{"ann", "postmaster", "ann+shop"} {
+		a := mail.Address{Local: local, Domain: "BIG.example"}
+		forStranger, _ := Resolve(l, []string{a.String()}, false /* mayRelay */, 1)
+		if err := Verify(l, a, false); !mail.IsPermanent(err) || forStranger[0].Kind != Failed {
+			t.Errorf("%s from a stranger: got %v and %+v", a, err, forStranger)
+		}
+
+		r, _ := ResolveOne(l, a.String())
+		if err := Verify(l, a, true); err != nil || r.NextHop != hop || r.HasDomainRoute {
+			t.Errorf("%s from a client: got %v and %+v", a, err, r)
+		}
+		if r, ok := Relocate(l, a.String(), true /* domainWasListed */); !ok || r.NextHop != hop {
+			t.Errorf("%s, queued while it was a relay domain: got %+v", a, r)
+		}
+	}
+}

@@ -65,7 +65,7 @@ func (l senderLookup) Domain(key string) (Domain, bool) {
 
 // NextHops returns all the next hops that d's mail can be routed to.
 func (d Domain) NextHops() []Addr {
-	if d.Kind != Relay {
+	if !d.IsRelayed() {
 		return nil
 	}
 	hops := []Addr{d.NextHop}

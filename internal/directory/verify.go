@@ -9,11 +9,11 @@ import (
 
 // Verify checks a recipient at RCPT time, so that mail for unknown addresses
 // can be rejected instead of bounced later. It returns nil or a *mail.Reply.
-// mayRelay specifies whether the client may send to unlisted domains. The rules
-// are:
+// mayRelay specifies whether the client may send to domains that aren't ours.
+// The rules are:
 //
-//  1. An address in an unlisted domain is only accepted if mayRelay is set and
-//     the directory has a default route.
+//  1. An address in an outgoing domain is only accepted if mayRelay is set. One
+//     in an unlisted domain also needs a default route.
 //  2. Unless mayRelay is set, a local part that embeds another address, such as
 //     user%host, is rejected if it doesn't exactly match one of our mailboxes
 //     or groups.
@@ -38,7 +38,7 @@ func Verify(l Lookup, a mail.Address, mayRelay bool) error {
 			return reply.NoRoute.Reply(DomainKey(a.Domain))
 		}
 		return nil
-	case !isListedDomain:
+	case !mayRelay && !IsInOwnDomain(l, a):
 		return relayDenied(a)
 	// Rule 2. An entry only counts if its domain can have mailboxes and groups.
 	case !mayRelay && isSourceRouted(a) && (!d.CanListAddresses() || !hasExactEntry(l, a)):

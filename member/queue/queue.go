@@ -99,6 +99,8 @@ type Queue struct {
 	stopping atomic.Bool
 	// refusesSessions is set toward the end of lingering; see linger.go.
 	refusesSessions atomic.Bool
+	// lackedDomains is set once a recipient has been deferred with reply.NoDomains.
+	lackedDomains atomic.Bool
 
 	reroutes        chan []mail.ID // messages to reroute, sent by Reroute to rerouteDue
 	stats           acceptStats    // recent accepted and deferred submissions
@@ -182,8 +184,22 @@ func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error
 	return q.RecheckIfRejected(ctx, func() error {
 		v := q.State.View()
 		defer v.Close()
-		return directory.Verify(v, rcpt, relay)
+
+		err := directory.Verify(v, rcpt, relay)
+		if mail.IsPermanent(err) && !v.HasDomains() {
+			q.lackedDomains.Store(true)
+			return reply.NoDomains.Reply()
+		}
+		return err
 	})
+}
+
+// DefersForLackOfDomains reports whether the directory is empty, and senders are
+// already being turned away because of it.
+func (q *Queue) DefersForLackOfDomains() bool {
+	v := q.State.View()
+	defer v.Close()
+	return q.lackedDomains.Load() && !v.HasDomains()
 }
 
 // RecheckIfRejected runs a recipient check and returns its result, making sure

@@ -163,8 +163,8 @@ func RejectionReason(checks []api.Check, milters []*milter.Filter, ports *ingres
 const slowWriteThreshold = 2 * time.Second
 
 // DegradationNotices returns status notices if this member's disk is slow, or
-// if it's deferring most mail but still accepting some. diskLatency is the
-// current write latency.
+// if it's deferring mail although it's ready. diskLatency is the current write
+// latency.
 func DegradationNotices(q *queue.Queue, diskLatency time.Duration) (notices []mail.MemberProblem) {
 	if diskLatency >= slowWriteThreshold {
 		latency := mail.FormatDuration(diskLatency.Round(time.Second))
@@ -172,6 +172,10 @@ func DegradationNotices(q *queue.Queue, diskLatency time.Duration) (notices []ma
 	}
 	if reason, defersAll := q.DeferralReason(); reason != "" && !defersAll {
 		notices = append(notices, mail.MemberProblem{Kind: "defers-most-mail", Text: reason})
+	}
+	if q.DefersForLackOfDomains() {
+		notices = append(notices, mail.Problemf("no-domains", "", "is deferring incoming mail, because the directory has no domains").
+			WithFixes(mail.Fix{Label: "Add your domains, or import an earlier export", Command: "mailraft directory import FILE"}))
 	}
 	return notices
 }

@@ -93,6 +93,10 @@ var (
 	// in the local part of an address that isn't in the directory.
 	RouteInAddress = define(RcptTo, 550, "5.7.1", "Sender-specified routing is not permitted")
 
+	// NoDomains is sent when the directory has no domains at all, so that senders
+	// keep their mail until a new cluster is configured.
+	NoDomains = define(RcptTo, 451, "4.3.5", "No domains are configured yet")
+
 	// NoRoute is sent when the client is allowed to relay, but no next hop is
 	// configured.
 	NoRoute = define(RcptTo, 451, "4.4.4", "No route to %s: no default route configured")

@@ -1,0 +1,33 @@
+package member
+
+import (
+	"slices"
+	"testing"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail/ops"
+)
+
+func TestEmptyDirectoryDefersMail(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	isReported := func() bool {
+		return slices.ContainsFunc(h.members[0].localReport().Notices, func(n api.Notice) bool { return n.Kind == "no-domains" })
+	}
+
+	h.propose(command.KindDirectory, command.Directory{Remove: []command.ObjectName{{Kind: ops.Domain, Name: "example.test"}}})
+	if isReported() {
+		t.Error("a problem is reported before any mail has arrived")
+	}
+	if code := h.rcpt(0, "ann@example.test"); code != 451 || !isReported() {
+		t.Errorf("without domains: got %d, reported: %t", code, isReported())
+	}
+
+	route := directory.Domain{Name: directory.DefaultRoute, Kind: directory.Relay, NextHop: "smtp://127.0.0.1:1"}
+	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{route}})
+	h.until("a stranger is rejected", func() bool { return h.rcpt(0, "ann@example.test") == 550 })
+	if isReported() {
+		t.Error("the problem is still reported")
+	}
+}
