@@ -38,7 +38,7 @@ const (
 //
 // A copy that is reachable but can't store a test message is unwritable. That's
 // one way of failing, so it too ends up dead, but it can only be replaced by a
-// copy that has stored a test message.
+// copy that has stored a test message, or by Database.ServingCopy.
 //
 // All state is discarded at the end of a Raft term, so the timers restart under
 // a new leader. A Manager is safe for concurrent use.
@@ -265,7 +265,8 @@ func (m *Manager) chooseActivation(s *State, d *Database) (*Activation, Stuck) {
 		// working until the host died.
 		case activeTally.isDeadEarly && !c.WasInSync:
 			obstacles = append(obstacles, c.Name+": was not in sync")
-		case activeTally.unwritable && !tally.passedTest:
+		// ServingCopy justifies a failover by itself, so it needs no test message.
+		case activeTally.unwritable && !tally.passedTest && c.Name != d.ServingCopy:
 			obstacles = append(obstacles, c.Name+": has not stored the test message either")
 		case best == nil:
 			best = c

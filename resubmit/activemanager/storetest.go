@@ -19,7 +19,8 @@ import (
 //
 // Once the leader declares a copy dead for this reason, the copy's
 // Target.NeedsTest is set. We then keep testing it, even after it has been
-// replaced, and report it as unhealthy until it stores a test message.
+// replaced, and report it as unhealthy until it stores a test message. That's
+// waived if the test mailbox is unusable on the active copy too.
 
 const (
 	testTimeout          = time.Minute // an overloaded server must have time to store the message
@@ -46,6 +47,8 @@ type storeTest struct {
 	since    time.Time // when result last changed
 	lastSent time.Time // when the most recent completed attempt started
 	timedOut bool      // that attempt got no reply within testTimeout
+
+	mailboxError string // the latest inconclusive reply, until a test message is stored
 }
 
 type testKey struct {
@@ -68,34 +71,37 @@ func (w *Watch) setSuspects(databases []string) {
 	}
 }
 
-// rejectedTests returns the tests that active copies are currently rejecting,
-// keyed by database name. w.mu must be held.
-func (w *Watch) rejectedTests() map[string]*storeTest {
-	rejected := map[string]*storeTest{}
+// activeTests returns the tests of the active copies, keyed by database name.
+// w.mu must be held.
+func (w *Watch) activeTests() map[string]storeTest {
+	active := map[string]storeTest{}
 	for _, t := range w.targets {
 		test := w.tests[t.testKey()]
-		if t.Active && test != nil && test.result == TestRejected {
-			rejected[t.Database] = test
+		if t.Active && test != nil {
+			active[t.Database] = *test
 		}
 	}
-	return rejected
+	return active
 }
 
 // updateTests starts any tests that are now needed, and cancels and discards
 // the rest. w.mu must be held.
 func (w *Watch) updateTests(ctx context.Context) {
 	wanted := map[testKey]bool{}
-	rejected := w.rejectedTests()
+	active := w.activeTests()
 	for _, t := range w.targets {
 		isSuspect := t.Active && slices.Contains(w.suspects, t.Database)
-		isPossibleReplacement := !t.Active && rejected[t.Database] != nil
+		isPossibleReplacement := !t.Active && active[t.Database].result == TestRejected
+		isNeeded := isSuspect || isPossibleReplacement || t.NeedsTest
 		// Keep trying an unusable test mailbox, so that its warning lasts until
 		// it has been fixed.
 		last := w.tests[t.testKey()]
-		isUnusable := last != nil && last.result == TestInconclusive
-		isNeeded := isSuspect || isPossibleReplacement || isUnusable || t.NeedsTest
-		if t.TestMailbox == "" || !isNeeded {
+		isUnusable := last != nil && last.mailboxError != ""
+		if t.TestMailbox == "" || !isNeeded && !isUnusable {
 			continue
+		}
+		if !isNeeded && last.result == TestRejected {
+			last.result = "" // while nobody suspects the copy, those retries must not cause a failover
 		}
 
 		wanted[t.testKey()] = true
@@ -152,8 +158,11 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if result == "" && test.result == TestInconclusive { // we haven't learned that the mailbox was fixed, so keep warning
-		return
+	switch result {
+	case TestInconclusive:
+		test.mailboxError = text
+	case TestStored:
+		test.mailboxError = ""
 	}
 	if result != test.result {
 		w.Logger.Info("sent a test message", "database", t.Database, "copy", t.Copy, "to", t.TestMailbox, "result", result, "reply", text)
@@ -167,10 +176,10 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) {
 }
 
 // addTestResult updates f with the result of t's test message, if any, which
-// may make f unhealthy. It's only called for copies that pass their probe. If
-// the database's active copy is rejecting test messages, activeTest is that
-// copy's test; otherwise it's nil. w.mu must be held.
-func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
+// may make f unhealthy. It's only called for copies that pass their probe.
+// activeTest is the test of the database's active copy, or zero if it has none.
+// w.mu must be held.
+func (w *Watch) addTestResult(f *Finding, t Target, activeTest storeTest) {
 	test := w.tests[t.testKey()]
 	if test == nil {
 		return
@@ -180,12 +189,16 @@ func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 	// a user database that has just recovered. The passive copy's success would
 	// be newer than the active copy's rejection, and comparing the two would
 	// make us fail over for nothing.
-	activeRejectedSince := activeTest != nil && activeTest.lastSent.After(test.since)
+	activeRejectedSince := activeTest.result == TestRejected && activeTest.lastSent.After(test.since)
 	if t.Active || activeRejectedSince {
 		f.Test, f.TestTimedOut = test.result, test.timedOut
 	}
-	if test.result == TestInconclusive {
-		f.TestMailboxError = mail.CleanText(test.text, maxTextLen)
+	f.TestMailboxError = mail.CleanText(test.mailboxError, maxTextLen)
+
+	// If even the active copy can't use the test mailbox, no test can succeed,
+	// so judge the copy as if there were no test mailbox.
+	if test.result == TestInconclusive && activeTest.result == TestInconclusive {
+		return
 	}
 
 	hasFailed := t.Active && test.result == TestRejected

@@ -324,6 +324,8 @@ func TestUnusableTestMailboxIsReportedUntilItWorks(t *testing.T) {
 			sleep(5 * time.Minute)
 			s.setResult("", name) // some retries fail to connect
 			sleep(2 * time.Minute)
+			s.setResult(TestRejected, name) // the user database restarts
+			sleep(3 * time.Minute)
 			s.setResult(TestInconclusive, name)
 			sleep(5 * time.Minute)
 			s.expect("a, dead:")
@@ -338,6 +340,59 @@ func TestUnusableTestMailboxIsReportedUntilItWorks(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestUnusableTestMailboxDoesNotKeepTheActiveCopyDead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSite(t, "b")
+		s.setResult(TestRejected, "a", "b") // their shared user database is down
+		s.deferMail(1, "anna", "bob")
+		sleep(2 * time.Minute)
+		s.expect("a, dead: a")
+
+		s.setResult(TestInconclusive, "a", "b")
+		s.change(func() { s.signs[1] = []mail.StorageSign{{At: s.now(), Stored: true}} }) // the other members have no mail
+		sleep(3 * time.Minute)
+		s.expect("a, dead:")
+	})
+}
+
+// Copy a can't look up any user, and the servers' own checks show that b can.
+func TestUnusableTestMailboxDoesNotBlockAFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSite(t, "b")
+		s.setResult(TestRejected, "a")
+		s.setResult(TestInconclusive, "b")
+		s.deferMail(1, "anna", "bob")
+		sleep(2 * time.Minute)
+		s.expect("a, dead: a")
+
+		s.set(func(d *Database) { d.ServingCopy = "b" })
+		sleep(time.Second)
+		s.set(func(d *Database) { d.ServingCopy = "" })
+		s.expect("b, dead: a")
+
+		// Once it's repaired, a must be available for the next failover.
+		s.setResult(TestInconclusive, "a")
+		sleep(3 * time.Minute)
+		s.change(func() { s.stopped["b"] = true })
+		sleep(2 * time.Minute)
+		s.expect("a, dead: b")
+	})
+}
+
+func TestStorageErrorCausesFailoverDespiteAnEarlierUnusableTestMailbox(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSite(t, "b")
+		s.setResult(TestInconclusive, "a")
+		s.deferMail(1, "anna")
+		sleep(time.Hour)
+
+		s.setResult(TestRejected, "a")
+		s.deferMail(1, "anna", "bob")
+		sleep(5 * time.Minute)
+		s.expect("b, dead: a")
+	})
 }
 
 // Both copies reject all mail while their shared user database is down. No

@@ -54,7 +54,8 @@ type Target struct {
 	Active      bool
 	TestMailbox string // recipient of test messages; if empty, none are sent
 	// NeedsTest is set if the copy was declared dead for not storing mail. It
-	// stays unhealthy until it stores a test message.
+	// stays unhealthy until it stores a test message, unless the test mailbox
+	// is unusable on both this copy and the active one.
 	NeedsTest bool
 	Signs     []mail.StorageSign // whether this member's recent deliveries to the copy were stored
 }
@@ -74,7 +75,7 @@ type Finding struct {
 	Test TestResult `json:"test,omitempty"`
 	// TestTimedOut is set if Test is TestRejected for lack of a reply.
 	TestTimedOut bool `json:"test_timed_out,omitempty"`
-	// TestMailboxError is the copy's reply if the last test was inconclusive.
+	// TestMailboxError is the copy's reply to an inconclusive test, until one is stored.
 	TestMailboxError string `json:"test_mailbox_error,omitempty"`
 	// Signs is Target.Signs. It's omitted if the probe failed. Like Text, it's
 	// also omitted once the report exceeds maxTextsPerReport.
@@ -293,7 +294,7 @@ func (w *Watch) Findings() []Finding {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	rejected := w.rejectedTests()
+	active := w.activeTests()
 	texts := 0
 	findings := []Finding{}
 	for _, t := range w.targets {
@@ -312,7 +313,7 @@ func (w *Watch) Findings() []Finding {
 		}
 		if p.healthy {
 			f.Signs = t.Signs
-			w.addTestResult(&f, t, rejected[t.Database])
+			w.addTestResult(&f, t, active[t.Database])
 		}
 
 		if f.Text != "" || f.TestMailboxError != "" {
