@@ -3,11 +3,12 @@ package users
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -33,37 +34,71 @@ var backupName = regexp.MustCompile(`(~|#|\.(bak|old|orig|save|dpkg-\w+|rpmnew|r
 func listPasswordFiles(dir string) (paths []string, err error) {
 	list, err := os.ReadDir(dir)
 	for _, e := range list {
-		if !strings.HasPrefix(e.Name(), ".") && !backupName.MatchString(e.Name()) && !e.IsDir() {
-			paths = append(paths, filepath.Join(dir, e.Name()))
+		path := filepath.Join(dir, e.Name())
+		if !strings.HasPrefix(e.Name(), ".") && !backupName.MatchString(e.Name()) && !isDirectory(path) {
+			paths = append(paths, path)
 		}
 	}
 	return paths, err
 }
 
-// readDir returns the users in dir, and describes the invalid files that it
-// skipped. Neither that nor the error ever quotes a password.
-func readDir(dir string) (entries []entry, skipped map[string]string, err error) {
+// isDirectory reports whether path is a directory or a symlink to one.
+func isDirectory(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
+// readPasswordFile is like os.ReadFile, but refuses anything that could block
+// or exhaust our memory, such as a named pipe.
+func readPasswordFile(path string) ([]byte, error) {
+	const maxSize = 1 << 20
+	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxSize) {
+		return nil, fmt.Errorf("%s is not a regular file of at most 1 MiB", path)
+	}
+	return os.ReadFile(path)
+}
+
+// skippedFiles holds the entries of a directory that didn't yield a user.
+type skippedFiles struct {
+	reasons    map[string]string // by name
+	unreadable []string          // paths
+}
+
+// hasRecovered reports whether an unreadable file can now be read. After an I/O
+// error, that can happen without any change to the file.
+func (s skippedFiles) hasRecovered() bool {
+	return slices.ContainsFunc(s.unreadable, func(path string) bool {
+		_, err := readPasswordFile(path)
+		return err == nil
+	})
+}
+
+// readDir returns the users in dir, and describes the files that it skipped.
+// Neither that nor the error ever quotes a password.
+func readDir(dir string) (entries []entry, skipped skippedFiles, err error) {
 	paths, err := listPasswordFiles(dir)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read users: %w", err)
+		return nil, skipped, fmt.Errorf("read users: %w", err)
 	}
 
-	skipped = map[string]string{}
+	skipped.reasons = map[string]string{}
 	for _, path := range paths {
-		text, err := os.ReadFile(path)
+		text, err := readPasswordFile(path)
 		name := filepath.Base(path)
 		line, rest, _ := strings.Cut(string(text), "\n")
 		password := strings.TrimSuffix(line, "\r")
 		switch {
-		case errors.Is(err, fs.ErrNotExist): // Kubernetes removes a user's file before its symlink
-		case err != nil:
-			return nil, nil, fmt.Errorf("read users: %w", err)
+		case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE): // says nothing about this file
+			return nil, skipped, fmt.Errorf("read users: %w", err)
 		case !isValidName(name):
-			skipped[name] = fmt.Sprintf("%q is not a valid username; rename the file", name)
+			skipped.reasons[name] = fmt.Sprintf("%q is not a valid username; rename the file", name)
+		case err != nil:
+			skipped.reasons[name] = fmt.Sprintf("%s cannot log in: %v; make it a file that mailraft can read, or remove it", name, err)
+			skipped.unreadable = append(skipped.unreadable, path)
 		// A stray certificate would otherwise be a user with a well-known password.
 		case password == "" || len(password) > maxPassword || strings.TrimSpace(rest) != "":
 			const text = "%s cannot log in, because its file must be a single line with a password of 1 to %d bytes"
-			skipped[name] = fmt.Sprintf(text, name, maxPassword)
+			skipped.reasons[name] = fmt.Sprintf(text, name, maxPassword)
 		default:
 			entries = append(entries, entry{user: User{Name: name}, hash: cheapHash(password)})
 		}
@@ -71,13 +106,14 @@ func readDir(dir string) (entries []entry, skipped map[string]string, err error)
 	return entries, skipped, nil
 }
 
-// Skipped describes the invalid files in a directory of passwords, by name.
-// They don't affect the other users. The caller must not modify the map.
+// Skipped describes the invalid and unreadable files in a directory of
+// passwords, by name. They don't affect the other users. The caller must not
+// modify the map.
 func (f *File) Skipped() map[string]string {
 	f.currentEntries()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.skipped
+	return f.skipped.reasons
 }
 
 // cheapHash returns a hash for comparing passwords in constant time. Cost and a

@@ -6,9 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/platform"
 )
 
 // mountSecret writes passwords to dir the way the kubelet does, except that it
@@ -96,5 +99,106 @@ func TestInvalidFileOnlyAffectsItsUser(t *testing.T) {
 		firstLine, _, _ := strings.Cut(password, "\n")
 		expectLogin(t, f, "anna", "new", nil)
 		expectLogin(t, f, name, firstLine, ErrDenied)
+	}
+}
+
+// asServiceAccount runs f without root's right to read every file.
+func asServiceAccount(t *testing.T, f func()) {
+	const nobody = 65534
+	if os.Geteuid() != 0 {
+		f()
+	} else if err := platform.WithFileAccess(nobody, nobody, nil, func() error { f(); return nil }); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestUnreadableFileOnlyAffectsItsUser(t *testing.T) {
+	for name, create := range map[string]func(path string) error{
+		"no permission":    func(path string) error { return os.WriteFile(path, []byte("old"), 0) },
+		"dangling symlink": func(path string) error { return os.Symlink("gone", path) },
+		"symlink loop":     func(path string) error { return os.Symlink(path, path) },
+		"named pipe":       func(path string) error { return syscall.Mkfifo(path, 0o644) },
+		"device":           func(path string) error { return os.Symlink("/dev/zero", path) },
+		"huge file":        func(path string) error { return errors.Join(os.WriteFile(path, nil, 0o644), os.Truncate(path, 1<<30)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			must := func(errs ...error) {
+				if err := errors.Join(errs...); err != nil {
+					t.Fatal(err)
+				}
+			}
+			write := func(user, password string) {
+				must(os.RemoveAll(dir+"/"+user), os.WriteFile(dir+"/"+user, []byte(password), 0o600), os.Chmod(dir+"/"+user, 0o644))
+			}
+			must(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755))
+			write("anna", "old")
+			write("bob", "old")
+			running := NewDir(dir, hclog.NewNullLogger())
+			expectLogin(t, running, "bob", "old", nil)
+
+			must(os.Remove(dir+"/bob"), create(dir+"/bob"))
+			write("anna", "new")
+			asServiceAccount(t, func() {
+				for _, f := range []*File{running, NewDir(dir, hclog.NewNullLogger())} {
+					expectLogin(t, f, "anna", "old", ErrDenied)
+					expectLogin(t, f, "anna", "new", nil)
+					expectLogin(t, f, "bob", "old", ErrDenied)
+					if err, skipped := f.Check(), f.Skipped(); err != nil || len(skipped) != 1 || !strings.Contains(skipped["bob"], dir) {
+						t.Errorf("got error %v, skipped %q", err, skipped)
+					}
+				}
+			})
+
+			write("bob", "new")
+			expectLogin(t, running, "bob", "new", nil)
+			if skipped := running.Skipped(); len(skipped) > 0 {
+				t.Errorf("skipped %q after the repair", skipped)
+			}
+		})
+	}
+}
+
+// A read error can go away without any change to the file.
+func TestUnreadableFileIsRetried(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	dir := t.TempDir()
+	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.WriteFile(dir+"/bob", []byte("one"), 0)); err != nil {
+		t.Fatal(err)
+	}
+
+	f := NewDir(dir, hclog.NewNullLogger())
+	asServiceAccount(t, func() { expectLogin(t, f, "bob", "one", ErrDenied) })
+	expectLogin(t, f, "bob", "one", nil)
+}
+
+// The kubelet presents a subdirectory as a symlink, like everything else.
+func TestSubdirectoryInASecretIsIgnored(t *testing.T) {
+	dir := t.TempDir()
+	mountSecret(t, dir, map[string]string{"anna": "one"})
+	if err := errors.Join(os.Mkdir(dir+"/..data/tls", 0o755), os.Symlink("..data/tls", dir+"/tls")); err != nil {
+		t.Fatal(err)
+	}
+
+	f := NewDir(dir, hclog.NewNullLogger())
+	expectLogin(t, f, "anna", "one", nil)
+	if err, skipped := f.Check(), f.Skipped(); err != nil || len(skipped) > 0 {
+		t.Errorf("got error %v, skipped %q", err, skipped)
+	}
+}
+
+func TestMissingDirectorySaysThatOldPasswordsStillWork(t *testing.T) {
+	dir := t.TempDir()
+	mountSecret(t, dir, map[string]string{"anna": "one"})
+	f := NewDir(dir, hclog.NewNullLogger())
+	if err := errors.Join(f.Check(), os.RemoveAll(dir)); err != nil {
+		t.Fatal(err)
+	}
+
+	expectLogin(t, f, "anna", "one", nil)
+	if err := f.Check(); err == nil || !strings.Contains(err.Error(), "old passwords still work") {
+		t.Errorf("got error %v", err)
 	}
 }

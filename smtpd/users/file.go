@@ -109,8 +109,8 @@ type File struct {
 	mu           sync.Mutex
 	networkLocks map[netip.Prefix]*networkLock // networks with a login in progress
 	watch        files.Watch
-	entries      []entry           // from the last successful load, sorted by name
-	skipped      map[string]string // see Skipped
+	entries      []entry // from the last successful load, sorted by name
+	skipped      skippedFiles
 }
 
 // Capacities of File.hashSlots and File.knownHashSlots.
@@ -150,6 +150,9 @@ func (f *File) Check() error {
 	f.currentEntries()
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.watch.Err != nil && len(f.entries) > 0 {
+		return fmt.Errorf("%w; until that's fixed, changes are ignored and the old passwords still work", f.watch.Err)
+	}
 	return f.watch.Err
 }
 
@@ -176,7 +179,7 @@ func (f *File) Summary() string {
 // must be held.
 func (f *File) read() (err error) {
 	var list []entry
-	var skipped map[string]string
+	var skipped skippedFiles
 	if f.isDir {
 		list, skipped, err = readDir(f.path)
 	} else {
@@ -211,6 +214,9 @@ func (f *File) paths() []string {
 func (f *File) currentEntries() []entry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.watch.Err == nil && f.skipped.hasRecovered() {
+		f.watch = files.Watch{} // forces a reload
+	}
 	shouldLog := f.watch.Reload(f.read, f.paths()...)
 	switch {
 	case shouldLog && f.watch.Err == nil:
