@@ -87,7 +87,7 @@ func (r *Reader) readAsUser(ctx context.Context, addr, mailbox string, since mai
 }
 
 // asUser calls session with the username to log in as for mailbox. For a
-// subaddress (user+detail@domain), it may call it twice.
+// subaddress (user+detail@domain), it may call it up to three times.
 //
 // Most servers deliver a subaddress to the user's mailbox and don't accept it
 // as a login. On others it's a separate mailbox, and searching the user's would
@@ -104,20 +104,25 @@ func (r *Reader) asUser(addr, mailbox string, session func(user string) error) e
 	state := r.subaddressStateFor(addr, mailbox)
 	state.mu.Lock()
 	defer state.mu.Unlock()
+
+	// Dovecot rejects "+" as an invalid character, but only aborts the login for
+	// other unknown users. That's weaker evidence, so it has to happen twice,
+	// and we only accept it for a guess (see readAsUser).
+	mayBeUsername := !strings.Contains(mailbox, "+")
+	isAborted := func(err error) bool { return mayBeUsername && errors.Is(err, errLoginAborted) }
 	if !state.stripDetail {
-		switch err := session(mailbox); {
-		case errors.Is(err, errLoginAborted) && !strings.Contains(mailbox, "+"):
-			// Dovecot rejects "+" as an invalid character, but only aborts the
-			// login for other unknown users. That's weaker evidence, so we only
-			// accept it for a guess (see readAsUser), and don't remember it.
-			return session(user)
-		case !errors.Is(err, errLoginRejected):
+		err := session(mailbox)
+		if isAborted(err) {
+			err = session(mailbox)
+		}
+		if !isAborted(err) && !errors.Is(err, errLoginRejected) {
 			return err
 		}
 	}
+
 	err := session(user)
-	// After any error, try the full address again next time.
-	state.stripDetail = err == nil
+	// After an error or a guess, try the full address again next time.
+	state.stripDetail = err == nil && !mayBeUsername
 	return err
 }
 
@@ -239,7 +244,8 @@ type cacheEntry struct {
 
 const (
 	cacheTTL          = 30 * time.Minute
-	maxCachedMessages = 1_000_000 // about 60 bytes each
+	incompleteTTL     = 30 * time.Second // for a guess or an unreadable folder, whose cause may be temporary
+	maxCachedMessages = 1_000_000        // about 60 bytes each
 )
 
 // readCached returns the cached inventory for k, fetching it if there isn't one
@@ -293,7 +299,12 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 		remove()
 		return inventory, err
 	}
-	time.AfterFunc(cacheTTL, func() {
+
+	ttl := cacheTTL
+	if inventory.Unreadable != nil {
+		ttl = incompleteTTL
+	}
+	time.AfterFunc(ttl, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		remove()

@@ -293,3 +293,40 @@ func TestOneRemovedUserIsNotAServerFailure(t *testing.T) {
 		}
 	})
 }
+
+// With "-" as a delimiter, ann-marie may be an account of her own.
+func TestFailedLoginOnlyCausesABriefGuess(t *testing.T) {
+	for _, hangsUp := range []bool{true, false} {
+		runSite(t, func(s *site) {
+			s.transport.Reader.BaseAddress = func(string) string { return "ann@example.test" }
+			a := s.resubmission(1)
+			a.Recipients[0].Address = "ann-marie@example.test"
+			s.unknownPrefix, s.hangsUp = "ann-", hangsUp
+			s.want(a, "sent")
+
+			synctest.Sleep(incompleteTTL)
+			s.unknownPrefix = ""
+			s.want(a, "skipped")
+		})
+	}
+}
+
+func TestOneAbortedLoginCausesNoGuess(t *testing.T) {
+	runSite(t, func(s *site) {
+		s.transport.Reader.BaseAddress = func(string) string { return "ann@example.test" }
+		s.unknownPrefix, s.hangsUp = "ann-", true
+		s.transport.Reader.Login = func(addr, user string) (Login, error) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if len(s.logins) > 0 {
+				s.unknownPrefix = ""
+			}
+			return master(addr, user)
+		}
+
+		a := s.resubmission(1)
+		a.Recipients[0].Address = "ann-marie@example.test"
+		s.want(a, "skipped")
+		s.wantLogins(2)
+	})
+}
