@@ -113,12 +113,12 @@ func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Ve
 
 		// Only a result that would add a record to the state needs testing. A
 		// rejection never adds one, and a recipient that wasAccepted already
-		// has one.
+		// has one, unless that's only a stand-in's.
 		switch {
 		case c.Rejection != "":
 			ready = append(ready, c)
 			continue
-		case r.wasAccepted():
+		case r.wasAccepted() && !r.isStandIn():
 			ready = append(ready, Verification{Address: r.Address})
 			continue
 		case skipServer[r.Server] || time.Now().After(deadline):

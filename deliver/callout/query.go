@@ -208,6 +208,11 @@ func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
 	if answer.Permanent() {
 		control = v.queryControls(ctx, q, s)
 	}
+	if res == missing && q.MustVerify {
+		if other := v.trackOutage(q, s, control); other != "" && v.queryControl(ctx, q.Server, other) == exists {
+			control = exists
+		}
+	}
 	if control == exists {
 		answer, res, err = v.queryOnce(ctx, q.Server, q.Address)
 	}
@@ -286,12 +291,12 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 	}
 
 	for _, a := range controls {
-		switch _, res, _ := v.queryOnce(ctx, q.Server, a.String()); {
+		switch res := v.queryControl(ctx, q.Server, a.String()); {
 		case res == exists:
 			return exists
 		case ctx.Err() != nil:
 			return inconclusive
-		case res == inconclusive: // its mailbox may be full or its account broken, so try the others
+		case res == inconclusive: // its account may be broken, so try the others
 			ifNoneAccepted = inconclusive
 		}
 	}
@@ -299,6 +304,16 @@ func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) resul
 		v.recordOutage(controls)
 	}
 	return ifNoneAccepted
+}
+
+// queryControl queries one control. A full mailbox counts as existing, because
+// the server has found it in the user database.
+func (v *Verifier) queryControl(ctx context.Context, server directory.Addr, address string) result {
+	r, res, _ := v.queryOnce(ctx, server, address)
+	if strings.HasSuffix(r.Enhanced, ".2.2") || r.Code == 552 && r.Enhanced == "" {
+		return exists
+	}
+	return res
 }
 
 // chooseControls returns other recipients that q's server has accepted, except

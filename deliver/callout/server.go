@@ -37,7 +37,11 @@ type server struct {
 	problem           string              // reason for the latest inconclusive result
 	anomalies         map[string]anomaly  // by domain
 	accepted          map[string]accepted // most recently accepted recipient, by domain; used as a control
+	outages           map[string]outage   // by domain
 }
+
+// outage is a run of rejections in one domain that no control has confirmed.
+type outage struct{ first, last time.Time }
 
 // accepted records when a server accepted a recipient.
 type accepted struct {
@@ -63,6 +67,7 @@ func (v *Verifier) ensureServer(r *Recipient) *server {
 			slotFreed:   make(chan struct{}),
 			anomalies:   map[string]anomaly{},
 			accepted:    map[string]accepted{},
+			outages:     map[string]outage{},
 		}
 		v.servers[r.Server] = s
 	}
@@ -158,6 +163,38 @@ func (s *server) setAccepted(address string) {
 	// The user database is evidently working. The server might still be
 	// accepting every address, so leave that anomaly in place.
 	s.clearAnomaly(domain, missing)
+	delete(s.outages, domain)
+}
+
+// trackOutage records that s has rejected q's recipient, with the given result
+// for its controls. Users who were deleted together are each other's controls,
+// so after maxDomainOutage, it returns the latest recipient that s accepted in
+// another domain, to be tried as well. Otherwise, it returns "".
+func (v *Verifier) trackOutage(q *query, s *server, control result) string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	domain, now := domainOf(q.Address), time.Now()
+	if control == exists {
+		delete(s.outages, domain)
+		return ""
+	}
+
+	first := s.outages[domain].first
+	if now.Sub(s.outages[domain].last) > maxOutageGap {
+		first = now
+	}
+	s.outages[domain] = outage{first: first, last: now}
+	if now.Sub(first) < maxDomainOutage {
+		return ""
+	}
+
+	var latest accepted
+	for other, a := range s.accepted {
+		if other != domain && a.at.After(latest.at) {
+			latest = a
+		}
+	}
+	return latest.address
 }
 
 // rejectsOnlyCallouts reports whether s still accepts real mail, given that it
@@ -213,7 +250,8 @@ func (v *Verifier) Problems() (list []mail.MemberProblem) {
 		if domains := s.describeDomains(missing); domains != "" {
 			list = append(list, mail.Problemf("rejects-known-recipients", addr.String(),
 				"the server for %s (%s) is rejecting previously accepted recipients in %s, "+
-					"so their mail is deferred; check its user database",
+					"so their mail is deferred; check its user database, "+
+					"or if you deleted those users, run: mailraft directory flush-cache ADDRESS...",
 				s.destination, addr, domains))
 		} else if persistent && time.Since(s.lastInconclusive) < existsTTL {
 			list = append(list, mail.Problemf("inconclusive-verification", addr.String(),

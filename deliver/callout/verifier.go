@@ -74,11 +74,16 @@ type Recipient struct {
 	MustVerify bool
 
 	firstRejection time.Time // set by Transport: when the server first rejected the message being delivered
+	requested      string    // set by lookup: Address before it was replaced with the one in Record
 }
 
 // wasAccepted reports whether r is known: the replicated state has a time since
 // which its server has accepted it.
 func (r *Recipient) wasAccepted() bool { return r.Record.Since != 0 }
+
+// isStandIn reports whether r is a made-up subaddress that lookup returned in
+// place of the requested one.
+func (r *Recipient) isStandIn() bool { return !strings.EqualFold(r.Address, r.requested) }
 
 // Verification is a callout result to be shared with all members.
 type Verification struct {
@@ -104,6 +109,11 @@ const (
 	// lastControlTTL is how long a domain's last accepted recipient serves as
 	// its control if it has no other.
 	lastControlTTL = 24 * time.Hour
+	// maxDomainOutage is how long a server may reject everyone in one domain
+	// before we conclude that those users were deleted. With the default
+	// expiry, mail that was queued at the start has bounced by then anyway.
+	maxDomainOutage = 48 * time.Hour
+	maxOutageGap    = 12 * time.Hour // after this long without a rejection, an outage counts as a new one
 )
 
 // Verifier checks whether recipients exist and caches the results. It's safe
@@ -166,6 +176,15 @@ func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Clien
 	// q may be a cached query. If the server can't be asked in time, it's an
 	// inconclusive one with no reply.
 	q := v.startQuery(ctx, client, r, maxAge)
+	if r.isStandIn() {
+		// The doubt may not apply to the requested address. For example,
+		// sales-eu can be a mailbox of its own that outlives sales.
+		own := r
+		own.Address, own.Record = r.requested, directory.Recipient{Forgotten: r.Record.Forgotten}
+		if v.startQuery(ctx, client, own, maxAge).wait(ctx) == exists {
+			return nil
+		}
+	}
 	switch q.wait(ctx) {
 	case exists:
 		return nil
@@ -211,6 +230,7 @@ func (v *Verifier) lookup(a mail.Address) (Recipient, bool) {
 	for _, madeUp := range madeUpSubaddresses(a) {
 		shared, ok := v.lookupKey(madeUp)
 		if ok && shared.wasAccepted() && shared.Record.Accepted > r.Record.Forgotten {
+			shared.requested = r.requested
 			return shared, true
 		}
 	}
@@ -222,6 +242,7 @@ func (v *Verifier) lookup(a mail.Address) (Recipient, bool) {
 func (v *Verifier) lookupKey(a mail.Address) (Recipient, bool) {
 	r, ok := v.Lookup(a)
 	r.MustVerify = ok // Lookup only succeeds for addresses that need verification
+	r.requested = r.Address
 	local, _, _ := strings.Cut(r.Address, "@")
 	name, _, _ := strings.Cut(local, "+")
 	if !mail.IsASCII(name) && mail.IsASCII(r.Record.Address) {

@@ -301,20 +301,6 @@ func TestServerRecoversDuringQuery(t *testing.T) {
 	})
 }
 
-func TestControlWithFullMailboxIsSkipped(t *testing.T) {
-	run(t, func(t *testing.T, s *site, v *Verifier) {
-		wantRcpt(t, v, "anna@asked.example", 250)
-		wantRcpt(t, v, "bob@asked.example", 250)
-		synctest.Sleep(shareInterval)
-
-		s.set(func() { s.replies["bob@asked.example"] = "552 5.2.2 full" })
-		wantRcpt(t, v, "unknown@asked.example", 550)
-
-		s.set(func() { s.replies["anna@asked.example"] = "550 5.1.1 unknown" })
-		wantRcpt(t, v, "other@asked.example", 450) // no control is accepted
-	})
-}
-
 func TestRemovedRecipientIsNotReportedAsProblem(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		for _, name := range []string{"anna", "bob", "carol", "dan"} {
