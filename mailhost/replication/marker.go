@@ -67,7 +67,8 @@ func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 // Call it only before an activation's first push. It doesn't advance the
 // checkpoint's Folders or PushActivation, so the next real change or the daily
 // scan still compares all messages with the state from before the bump. If the
-// roles have swapped by then, a merge carries the bump over.
+// roles have swapped by then, a merge carries the bump over, unless it's
+// obsolete (see hasOnlyObsoleteBump).
 func (j *job) postponeComparison(ctx context.Context, f statusBySide) bool {
 	c := j.checkpoint
 	hasProblem := j.isRetry || c.IsPushDue || c.needsRepair() || !c.Folders[Local].equalIgnoringModSeq(c.Folders[Peer])
@@ -101,6 +102,15 @@ func (now status) isBumpOf(prev status, block uint64) bool {
 }
 
 func (c *checkpoint) hasUnpushedBump() bool { return c.Bumped[Local] != nil || c.Bumped[Peer] != nil }
+
+// hasOnlyObsoleteBump reports whether the passive mailbox's only change is a
+// postponed bump that the active server has since overtaken. f is the current
+// status. A merge would then have nothing to carry over, and could bring back
+// the mail of a folder that the user has deleted and recreated.
+func (c *checkpoint) hasOnlyObsoleteBump(f statusBySide, passive Side) bool {
+	bumped := c.Bumped[passive]
+	return bumped != nil && maps.Equal(f[passive], bumped) && !f[passive.Other()].isBehind(bumped)
+}
 
 // hasGoneBackward reports whether now, the status of server s, is behind the last
 // push or a later bump. The marker can outlive a lost bump, so the hook wouldn't

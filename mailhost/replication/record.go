@@ -107,9 +107,12 @@ func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerpri
 func (c *checkpoint) recordBumpOnly(s Side, current status) { c.Bumped[s] = current }
 
 // recordPushDue ends any postponement of the comparison, even if the push fails.
-// The active server's bump stays on record until it has been pushed, so that
+func (c *checkpoint) recordPushDue() { c.IsPushDue = true }
+
+// dropPassiveBump forgets the passive server's bump before we change its
+// mailbox. The active server's stays on record until it has been pushed, so that
 // losing it counts as a rollback.
-func (c *checkpoint) recordPushDue(passive Side) { c.Bumped[passive], c.IsPushDue = nil, true }
+func (c *checkpoint) dropPassiveBump(passive Side) { c.Bumped[passive] = nil }
 
 // recordArchive records that the passive mailbox was archived for a reseed. It
 // clears the last push, so the next one will be an initial sync.

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/internal/mail"
 	"mailraft/mailhost/doveadm"
 	"mailraft/mailhost/replication"
 )
@@ -194,6 +195,13 @@ func TestFailedScanDoesNotPostponeTheComparisonAgain(t *testing.T) {
 func TestFailbackAfterAPostponedComparison(t *testing.T) {
 	for name, finish := range map[string]func(seededPair){
 		"the daily scan": func(p seededPair) { p.awaitDailyScan() },
+		"a change by doveadm before a login": func(p seededPair) {
+			server := p.servers[local].(*modelServer)
+			server.store("Work", server.newMessage(p.addLetter(), mail.Stamp{}))
+			server.logIn()
+			p.runRounds()
+			p.expect(peer, "Work", 4)
+		},
 		"a login and a change": func(p seededPair) {
 			p.servers[local].logIn()
 			if before, now := p.readFolder(peer, "Work"), p.readFolder(local, "Work"); now.next <= before.next || now.modSeq <= before.modSeq {
@@ -223,6 +231,48 @@ func TestFailbackAfterAPostponedComparison(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// The user only logs in while the other server is active. After the failback,
+// they delete and recreate a folder.
+func TestDeletedFolderStaysDeletedAfterAFailback(t *testing.T) {
+	// play fails the nth command after the change, and reports whether there was one.
+	play := func(isBumpSeen bool, n int) (hasFailed bool) {
+		testIdlePair(t, func(p seededPair) {
+			for _, s := range []side{peer, local} {
+				p.activate()
+				p.runRounds()
+				p.servers[s].logIn()
+				if s == peer || isBumpSeen {
+					p.expectNoComparison()
+				}
+			}
+
+			p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
+			p.saveTo("Work")
+			left := n
+			p.intercept(func(side, doveadm.Command) ([]byte, error) {
+				if left--; left != 0 {
+					return nil, nil
+				}
+				hasFailed = true
+				return nil, errBroken
+			})
+			p.runRounds()
+			left = 0
+			time.Sleep(time.Hour)
+
+			p.expectNoAlarm(p.runRounds())
+			p.expect(local, "Work", 1)
+			p.expectEqualCounters()
+		})
+		return hasFailed
+	}
+
+	play(false, 0)
+	play(true, 0)
+	for n := 1; n < 200 && !testing.Short() && play(true, n); n++ {
 	}
 }
 

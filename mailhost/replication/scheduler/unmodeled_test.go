@@ -46,6 +46,7 @@ func TestRealDovecotsBeyondTheModel(t *testing.T) {
 		"restored without the right":  {run: restoreFolderWithoutAdminRight, settings: aclSettings},
 		"restored with a folder key":  {run: restoreFolderWithKey, settings: folderKeySettings},
 		"copied with a folder key":    {run: copyFolderWithKey, settings: folderKeySettings},
+		"recreated after a failback":  {run: recreateFolderAfterFailback},
 		"renames during rounds":       {run: renameDuringRounds},
 		"renames on both servers":     {run: renameOnBothServers},
 		"rename and a duplicate":      {run: renameBeforeResubmission},
@@ -304,4 +305,18 @@ func renameBeforeResubmission(p dovecotPair) {
 	p.active, p.activation = peer, 2
 	p.b.deliver(letter, mail.Stamp{ID: id, Activation: 2, Repeated: true})
 	p.expectInSync(map[string]int{"INBOX": 2, "Projects": 4})
+}
+
+// The user only logs in while b is active, so b's UID bump is never pushed.
+func recreateFolderAfterFailback(p dovecotPair) {
+	p.active, p.activation = peer, 2
+	p.b.runIMAP("NOOP")
+	p.expectInSync(map[string]int{"INBOX": 2, "Work": 3})
+	p.active, p.activation = local, 3
+	p.a.runIMAP("NOOP")
+	p.expectInSync(map[string]int{"INBOX": 2, "Work": 3})
+
+	p.a.runIMAP("DELETE Work", "CREATE Work")
+	p.save("Work", 1)
+	p.expectInSync(map[string]int{"INBOX": 2, "Work": 1})
 }
