@@ -41,6 +41,10 @@ type Credential struct {
 
 	TLSCert string `toml:"tls-cert"` // PEM file with the client certificate and its chain
 	TLSKey  string `toml:"tls-key"`
+
+	// CheckHostFile also limits each secret to the servers in the file "host" next
+	// to it, if there is one.
+	CheckHostFile bool `toml:"check-host-file"`
 }
 
 // validate checks that c's settings fit together, without reading any files.
@@ -108,6 +112,9 @@ func (d *Deliver) Login(name, addr string) (remote.Credential, error) {
 	}
 	if !listsServer(c.Hosts, addr) {
 		return remote.Credential{}, fmt.Errorf("%s is not listed under hosts in [deliver.credential.%s]", addr, name)
+	}
+	if c.CheckHostFile {
+		return c.loadForHost(addr)
 	}
 	return c.load()
 }
