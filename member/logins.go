@@ -4,16 +4,17 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
 	"mailraft/admin/api"
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
+	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
-	"mailraft/internal/phrase"
 	"mailraft/member/alert"
 	"mailraft/member/report"
 )
@@ -99,18 +100,28 @@ func (m *Member) credentialNotices() []mail.MemberProblem {
 		if hop.Credential == "" || !m.deliversTo(v, hop.Address) {
 			continue
 		}
-		if err := m.outgoing.CheckCredential(hop.Address); err != nil {
-			// The settings of a replaced smart host can outlive its credential.
-			const text = "%s; fix that on this member, or if you no longer use this next hop, " +
-				"delete it from the settings file or run: %s"
-			remove := phrase.ShellCommand("mailraft directory next-hop remove", hop.Address.String())
-			p := mail.Problemf("unusable-credential", hop.Address.String(), text, describeLoginError(err), remove)
+		// The settings of a replaced smart host can outlive its credential.
+		if err := m.outgoing.CheckCredential(hop.Address); err != nil && isInUse(v, hop) {
+			p := mail.MemberProblem{Kind: "unusable-credential", Subject: hop.Address.String(), Text: describeLoginError(err)}
 			notices = append(notices, p.WithFixes(
 				mail.Fix{Label: "Fix the credential, then reload " + m.cfg.Name, Task: mail.TaskReload},
 				report.NextHopTest("Then test it", hop.Address)))
 		}
 	}
 	return notices
+}
+
+// isInUse reports whether new or queued mail may be sent with hop's settings.
+func isInUse(v *tables.View, hop directory.NextHop) bool {
+	routes := append(slices.Collect(maps.Keys(v.RoutedHops())), v.Params().NotificationNextHop)
+	for d := range v.Databases() {
+		for _, c := range d.Copies {
+			routes = append(routes, c.Addr)
+		}
+	}
+
+	usesHop := func(route directory.Addr) bool { return directory.UsesSettings(route, hop.Key(), v.NextHop) }
+	return slices.ContainsFunc(routes, usesHop) || len(fsm.NextHopWarnings(v.Tables, []directory.Addr{hop.Address})) > 0
 }
 
 // describeLoginError omits the reply code that we would defer mail with, since

@@ -16,7 +16,9 @@ import (
 	"github.com/emersion/go-sasl"
 	"github.com/emersion/go-smtp"
 
+	"mailraft/admin/admintest"
 	"mailraft/admin/api"
+	"mailraft/deliver"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
@@ -66,6 +68,7 @@ func newLoginBoundary(t *testing.T, passwords ...string) (*testBoundary, *loginS
 
 	h := newTestBoundary(t, len(passwords), func(c *config.Config) {
 		credential := config.Credential{Hosts: []string{"127.0.0.1"}, User: "relay", PasswordFile: filepath.Join(dir, c.Name)}
+		credential.CheckHostFile = true
 		c.Deliver.Credentials = map[string]config.Credential{"isp": credential}
 	})
 	for i, password := range passwords {
@@ -145,6 +148,8 @@ func TestMailStaysIfNoMemberCanLogIn(t *testing.T) {
 
 func TestUnusableCredentialIsReportedWithoutMail(t *testing.T) {
 	h, s := newLoginBoundary(t, "wrong")
+	domain := directory.Domain{Name: "other.test", Kind: directory.Relay, NextHop: "smtp://relay.test:587"}
+	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
 	for want, hop := range map[string]directory.NextHop{
 		"[deliver.credential.other] is missing":    {Address: "smtp://relay.test:587", Credential: "other"},
 		"relay.test:587 is not listed under hosts": {Address: "smtp://relay.test:587", Credential: "isp"},
@@ -155,15 +160,88 @@ func TestUnusableCredentialIsReportedWithoutMail(t *testing.T) {
 		if got := fmt.Sprint(h.members[0].credentialNotices()); !strings.Contains(got, want) || want == "" && got != "[]" {
 			t.Errorf("got notices %q, want %q", got, want)
 		}
-		for _, advice := range []string{"next-hop test smtp://relay.test:587", "next-hop remove smtp://relay.test:587", "settings file"} {
-			if strings.Contains(fmt.Sprint(h.members[0].localReport().Notices), advice) != (want != "") || h.faults() != "" {
-				t.Errorf("%q: got the wrong advice in %+v and %q", want, h.members[0].localReport().Notices, h.faults())
-			}
+		notices := fmt.Sprint(h.members[0].localReport().Notices)
+		if strings.Contains(notices, "next-hop test smtp://relay.test:587") != (want != "") || h.faults() != "" {
+			t.Errorf("%q: got the wrong advice in %s and %q", want, notices, h.faults())
 		}
 	}
 	if n := s.logins.Load(); n > 0 {
 		t.Errorf("%d logins without mail", n)
 	}
+}
+
+func TestUnusableCredentialOfUnusedNextHopIsNotReported(t *testing.T) {
+	h, _ := newLoginBoundary(t, "right")
+	h.propose(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: "smtp://old.test:587", Credential: "isp"}}})
+	h.sameState()
+	if got := h.members[0].credentialNotices(); len(got) > 0 {
+		t.Errorf("got notices %q", got)
+	}
+}
+
+func TestNextHopIsInUse(t *testing.T) {
+	const old, current = "smtp://old.test:587", "smtp://current.test:587"
+	hop := directory.NextHop{Address: old, Credential: "isp"}
+	route := func(b *admintest.Boundary, addr directory.Addr, routes ...directory.SenderRoute) {
+		domain := directory.Domain{Name: directory.DefaultRoute, Kind: directory.Relay, NextHop: addr, SenderRoutes: routes}
+		b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
+	}
+
+	for name, use := range map[string]func(b *admintest.Boundary){
+		"route": func(b *admintest.Boundary) { route(b, old) },
+		"sender route": func(b *admintest.Boundary) {
+			route(b, current, directory.SenderRoute{Sender: "@news.test", NextHop: old})
+		},
+		"fallback": func(b *admintest.Boundary) {
+			b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: current, Fallback: old}}})
+		},
+		"notification-next-hop": func(b *admintest.Boundary) {
+			b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"notification-next-hop": old}})
+		},
+		"database copy": func(b *admintest.Boundary) {
+			b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: old}}})
+		},
+		"queued mail": func(b *admintest.Boundary) {
+			domain := directory.Domain{Name: "far.test", Kind: directory.Relay, NextHop: old}
+			b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
+			b.Accept(1, "app@example.test", 100, "u@far.test")
+			domain.NextHop = current
+			b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
+		},
+	} {
+		b := admintest.New(t)
+		b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{hop}})
+		route(b, current)
+		before := b.View()
+		use(b)
+		after := b.View()
+		if was, is := isInUse(before, hop), isInUse(after, hop); was || !is {
+			t.Errorf("%s: in use before: %t, after: %t", name, was, is)
+		}
+		before.Close()
+		after.Close()
+	}
+}
+
+func TestPasswordForAnotherHostIsNotSent(t *testing.T) {
+	h, s := newLoginBoundary(t, "right")
+	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
+	hostFile := filepath.Join(filepath.Dir(h.configs[0].Deliver.Credentials["isp"].PasswordFile), "host")
+	h.writeConfig(hostFile, "other.test\n")
+	m := h.submit(0, []byte("Subject: test\r\n\r\nbody\r\n"), "u@far.test")
+	h.until("a delivery has failed", func() bool {
+		return slices.ContainsFunc(h.members[0].deliverer.Destinations(), func(d deliver.DestinationStatus) bool { return d.Failures > 0 })
+	})
+	h.awaitSettingsProblem(0, "is for another server")
+	if row, _ := h.row(0, m.ID); !row.Active() || s.logins.Load() > 0 {
+		t.Fatalf("the message is %v after %d logins, want it queued after none", row.Recipients[0].State, s.logins.Load())
+	}
+
+	h.writeConfig(hostFile, "127.0.0.1\n")
+	h.until("the message is relayed", func() bool {
+		row, _ := h.row(0, m.ID)
+		return row.Recipients[0].State == tables.Relayed
+	})
 }
 
 func TestWitnessOnlyNeedsCredentialsForAlerts(t *testing.T) {
