@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"mailraft/internal/await"
 )
 
 // The commands in this file stand in for sleep and curl in the container image,
@@ -33,20 +35,27 @@ func probeCommand() *cli.Command {
 	return hide(newCommand("probe URL…",
 		"check that HTTP and SMTP ports are ready\n"+
 			"Fails unless each http:// URL returns 200, and each smtp://HOST:PORT greets with 220.\n"+
+			"Waits for up to three minutes in all while responses have a Retry-After header.\n"+
 			example("mailraft probe http://127.0.0.1:8125/readyz smtp://127.0.0.1:25"),
 		sessionAction(someArguments, probeAll)))
 }
 
-const probeTimeout = 10 * time.Second
+const (
+	probeTimeout = 10 * time.Second
+	// maxProbeWait is enough for Kubernetes to update a mounted ConfigMap, and less
+	// than the five minutes for which "helm test" waits.
+	maxProbeWait = 3 * time.Minute
+)
 
 // probeAll implements "probe". It continues after a failure, to report them all.
 func probeAll(s *session) error {
 	var errs []error
+	deadline := time.Now().Add(maxProbeWait)
 	for _, address := range s.Args().Slice() {
 		u, err := url.Parse(address)
 		switch {
 		case err == nil && u.Scheme == "http":
-			err = probeHTTP(s.ctx, address)
+			err = probeHTTP(s.ctx, &http.Client{Timeout: probeTimeout}, address, deadline)
 		case err == nil && u.Scheme == "smtp":
 			err = probeSMTP(s.ctx, u.Host)
 		default:
@@ -62,22 +71,29 @@ func probeAll(s *session) error {
 	return errors.Join(errs...)
 }
 
-func probeHTTP(ctx context.Context, address string) error {
+// probeHTTP requests address, and repeats that until deadline if the server asks it to.
+func probeHTTP(ctx context.Context, client *http.Client, address string, deadline time.Time) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return err
 	}
-	resp, err := (&http.Client{Timeout: probeTimeout}).Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
 
-	if resp.StatusCode != http.StatusOK {
+	for {
+		resp, err := client.Do(req)
+		if err != nil {
+			return err
+		}
 		reason, _ := io.ReadAll(io.LimitReader(resp.Body, 4096)) // the status alone will do
-		return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(string(reason)))
+		resp.Body.Close()
+
+		if resp.StatusCode == http.StatusOK {
+			return nil
+		}
+		mayRetry := resp.Header.Get("Retry-After") != "" && time.Now().Before(deadline)
+		if !mayRetry || !await.Sleep(ctx, time.Second) {
+			return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(string(reason)))
+		}
 	}
-	return nil
 }
 
 func probeSMTP(ctx context.Context, hostPort string) error {

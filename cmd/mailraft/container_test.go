@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 )
 
 func TestPauseWaitsForASignal(t *testing.T) {
@@ -56,6 +57,43 @@ func TestProbe(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestProbeWaitsOnlyWhenAsked(t *testing.T) {
+	for _, test := range []struct {
+		name       string
+		retryAfter string
+		failures   int
+		requests   int
+		isReady    bool
+	}{
+		{name: "ready after a while", retryAfter: "1", failures: 60, requests: 61, isReady: true},
+		{name: "never ready", retryAfter: "1", failures: 1000, requests: 181},
+		{name: "lasting failure", failures: 1000, requests: 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			requests := 0
+			server := handlerTransport(func(w http.ResponseWriter, _ *http.Request) {
+				if requests++; requests <= test.failures {
+					w.Header().Set("Retry-After", test.retryAfter)
+					w.WriteHeader(http.StatusServiceUnavailable)
+				}
+			})
+			err := probeHTTP(t.Context(), &http.Client{Transport: server}, "http://member/configz", time.Now().Add(maxProbeWait))
+			if (err == nil) != test.isReady || requests != test.requests {
+				t.Errorf("%s: got %v after %d requests, want %d", test.name, err, requests, test.requests)
+			}
+		})
+	}
+}
+
+// handlerTransport answers requests without a network.
+type handlerTransport http.HandlerFunc
+
+func (h handlerTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	h(w, req)
+	return w.Result(), nil
 }
 
 // greetOnce returns the URL of an SMTP server that only greets its first client.
