@@ -16,7 +16,8 @@ forbidFormation: false
 # Run the pods without their members, for commands such as "mailraft boundary recover". This stops all mail.
 maintenance: false
 
-# Names of existing Secrets. Changes to their contents don't need a restart.
+# Names of existing Secrets. Changes to their contents don't need a restart. The names don't depend
+# on the release's, so set them and smarthost.passwordSecret for a second release in the same namespace.
 joinSecret: mailraft-join # key "secret": at least 32 random characters, which give access to all mail
 tlsSecret: mailraft-tls # keys "tls.crt" and "tls.key", for STARTTLS
 usersSecret: mailraft-users # one key for each SMTP AUTH user, with the password as its value; "" closes port 587
@@ -34,14 +35,16 @@ smarthost:
   tls: verified # "off", may, required or verified
   ca: "" # PEM certificates to trust instead of the public CAs
   user: ""
-  passwordSecret: mailraft-smarthost # key "password", or "client-secret" with oauth; only used if user is set
+  # Key "password", or "client-secret" with oauth; only used if user is set. Add the key "host" with the
+  # smart host's name, so that a rollback can't send the secret to another provider.
+  passwordSecret: mailraft-smarthost
   mechanism: "" # plain, login or cram-md5, or with oauth, xoauth2 or oauthbearer; chosen automatically if empty
   # Log in as user with an OAuth token, which the members request from tokenURL.
   oauth:
     tokenURL: ""
     clientID: ""
     scope: ""
-  clientCertSecret: "" # keys "tls.crt" and "tls.key": a TLS client certificate, with or without user
+  clientCertSecret: "" # keys "tls.crt", "tls.key" and optionally "host": a TLS client certificate, with or without user
   # More settings for this next hop, in the format of "mailraft directory export". See docs/standalone/relay.md.
   settings: {} # such as {rate: 10/1s, connections_max: 6}
 
@@ -60,6 +63,12 @@ settings: {}
 extraConfig: ""
 extraVolumes: []
 extraVolumeMounts: []
+extraEnv: [] # for the members, such as [{name: HTTPS_PROXY, value: "http://proxy.example.org:3128"}]
+
+# The ports behind the Service's 25 and 587. With network policies on Amazon EKS, set them to 25 and 587 too.
+containerPorts:
+  smtp: 2525
+  submission: 2587
 
 service:
   type: ClusterIP
@@ -98,6 +107,7 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {} # also for the pod of "helm test"
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532

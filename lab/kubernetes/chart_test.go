@@ -4,6 +4,8 @@ package kubernetes
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"os"
 	"os/exec"
 	"reflect"
@@ -29,6 +31,8 @@ func TestChart(t *testing.T) {
 	t.Run("SmartHostSettings", testSmartHostSettings)
 	t.Run("RelayGuide", testRelayGuide)
 	t.Run("Restarts", testRestarts)
+	t.Run("Platforms", testPlatforms)
+	t.Run("TestPod", testTestPod)
 	t.Run("Monitoring", testMonitoring)
 }
 
@@ -106,6 +110,14 @@ func testRefusals(t *testing.T) {
 		"settings: {domains: [{name: '*', kind: relay, next_hop: 'smtp://a:25'}]}": "settings.domains repeats *",
 		"settings: {next_hops: [{address: 'smtp://smtp.example.net:587'}]}":        "settings.next_hops repeats",
 
+		"containerPorts: {smtp: 2587}":               "must differ",
+		"containerPorts: {submission: 8125}":         "must differ",
+		"containerPorts: {smtp: 0}":                  "containerPorts",
+		"extraEnv: [{name: POD_IP, value: a}]":       "can't set POD_IP",
+		"extraEnv: [{name: A, value: 1}]":            "extraEnv",
+		"extraEnv: {A: b}":                           "extraEnv",
+		"podLabels: {mailraft/relay-networks: 'no'}": "podLabels can't set",
+
 		"maintenance: true\nsmarthost: {address: 'smtp://a:25', settings: {connections_max: 2}}": accepted,
 
 		"service: {type: LoadBalancer}":         accepted,
@@ -180,6 +192,9 @@ func testLogins(t *testing.T) {
 				t.Errorf("%s: contains %s: %t", values, text, got)
 			}
 		}
+		if got := strings.Contains(out, "check-host-file = true"); got != (want != nil) {
+			t.Errorf("%s: checks the Secret's host: %t", values, got)
+		}
 	}
 }
 
@@ -226,6 +241,48 @@ func testRestarts(t *testing.T) {
 		if changed := checksum.FindString(render(t, values)) != original; changed != restarts {
 			t.Errorf("%s: restarts the pods: %t, want %t", values, changed, restarts)
 		}
+	}
+}
+
+func testPlatforms(t *testing.T) {
+	const sysctl = "net.ipv4.ip_unprivileged_port_start"
+	eks := page.Read(t, "standalone/kubernetes").Block("containerPorts:")
+	for _, tt := range []struct {
+		values, text string
+		count        int
+	}{
+		{values: "", text: "appProtocol: tcp", count: 3},
+		{values: "podLabels: {sidecar.istio.io/inject: 'false'}", text: `sidecar.istio.io/inject: "false"`, count: 2},
+		{values: "extraEnv: [{name: HTTPS_PROXY, value: 'http://proxy:3128'}]", text: "name: HTTPS_PROXY", count: 1},
+		{values: "extraEnv: [{name: A, valueFrom: {secretKeyRef: {name: b, key: c}}}]", text: "secretKeyRef:", count: 1},
+		{values: "podSecurityContext: {runAsUser: null, runAsGroup: null, fsGroup: null}", text: "65532", count: 0},
+		{values: "", text: sysctl, count: 0},
+		{values: eks, text: `listen = ":25"`, count: 1},
+		{values: eks, text: `listen = ":587"`, count: 1},
+		{values: eks, text: "containerPort: 25}", count: 1},
+		{values: eks, text: "containerPort: 587}", count: 1},
+		{values: eks, text: sysctl + `","value":"25"`, count: 2},
+		{values: eks + "podSecurityContext: null", text: sysctl, count: 2},
+		{values: eks + "podSecurityContext: {sysctls: [{name: " + sysctl + ", value: '0'}]}", text: sysctl, count: 2},
+		{values: eks + "podSecurityContext: {sysctls: [{name: a, value: b}]}", text: `"b"},{"name":"` + sysctl, count: 2},
+	} {
+		if n := strings.Count(render(t, tt.values), tt.text); n != tt.count {
+			t.Errorf("%s: %q occurs %d times, want %d", tt.values, tt.text, n, tt.count)
+		}
+	}
+}
+
+// "helm test" must ask every member for exactly the settings file that it's given.
+func testTestPod(t *testing.T) {
+	out := render(t, "replicas: 5")
+	block := regexp.MustCompile(`settings.json: \|\n((?:    .*\n)+)`).FindStringSubmatch(out)[1]
+	file := regexp.MustCompile(`(?m)^    `).ReplaceAllString(block, "")
+	if n := strings.Count(out, fmt.Sprintf("/configz?settings=%x\n", sha256.Sum256([]byte(file)))); n != 5 {
+		t.Errorf("%d members are asked for the settings file, want 5", n)
+	}
+
+	if n := strings.Count(render(t, `extraConfig: settings-file = "/other/settings.json"`), "/configz\n"); n != 3 {
+		t.Errorf("%d members are asked about their own settings file, want 3", n)
 	}
 }
 

@@ -35,9 +35,14 @@ var scenarios = []scenario{
 	{name: "OnlyLMTP", run: installForLMTP},
 	{name: "Console", run: useConsole},
 	{name: "RelayGuide", run: followRelayGuide, isQuiet: true},
+	{name: "RollBackDomain", run: rollBackDomain},
 	{name: "Configure", run: configure},
+	{name: "Resubmit", run: resubmit},
+	{name: "RejectedValues", run: rejectValues},
 	{name: "WrongSmartHost", run: correctSmartHost},
 	{name: "ChangeSecrets", run: changeSecrets},
+	{name: "ChangeProvider", run: changeProvider},
+	{name: "PlatformValues", run: usePlatformValues},
 	{name: "RollingRestart", run: restart},
 	{name: "Upgrade", prepare: func(r *release) { r.publish(nextVersion, build.NextRelease...) }, run: upgrade},
 	{name: "DrainNode", run: drainNode},
@@ -126,7 +131,7 @@ func (r *release) runScenario(s scenario) tally {
 func install(r *release) {
 	r.publish(firstVersion)
 	r.sh(`openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt -subj /CN=test \
-			-addext subjectAltName=DNS:smtp.example.net,DNS:mailraft.mail.svc`)
+			-addext subjectAltName=DNS:smtp.example.net,DNS:other.example.net,DNS:mailraft.mail.svc`)
 	r.write("app.password", "the application's password")
 	r.write("smarthost.password", "the smart host's password")
 
@@ -182,8 +187,9 @@ func (r *release) wantRejection(what string, err error) {
 // installForLMTP installs a second release, which has no smart host, users or TLS.
 func installForLMTP(r *release) {
 	r.write("lmtp.yaml", r.guide.Block("lmtp:"))
-	r.sh(`helm install inbound mailraft-*.tgz --values lmtp.yaml --wait \
-			--set image.repository=registry.example.org/mailraft,usersSecret=,tlsSecret=
+	r.sh(`openssl rand -hex 32 | kubectl create secret generic inbound-join --from-file secret=/dev/stdin
+		helm install inbound mailraft-*.tgz --values lmtp.yaml --wait \
+			--set image.repository=registry.example.org/mailraft,joinSecret=inbound-join,usersSecret=,tlsSecret=
 		helm test inbound`)
 
 	inbound := &traffic{service: r.sh("kubectl get service inbound -o jsonpath={.spec.clusterIP}")}
@@ -191,7 +197,7 @@ func installForLMTP(r *release) {
 		r.record(inbound.sendToPort25("anna@example.org"))
 	}
 	r.awaitLMTP(20)
-	r.sh("helm uninstall inbound --cascade foreground --wait; kubectl delete pvc data-inbound-{0,1,2}")
+	r.sh("helm uninstall inbound --cascade foreground --wait; kubectl delete pvc data-inbound-{0,1,2}; kubectl delete secret inbound-join")
 }
 
 func (r *release) awaitLMTP(want int) {
@@ -309,19 +315,23 @@ func changeSecrets(r *release) {
 	defer r.checkNoRestarts()()
 	password := r.sh("openssl rand -hex 8 | tr -d '\\n' | tee smarthost.password")
 	r.smarthostPassword.Store(password)
-	r.sh(`set_key() { kubectl patch secret $1 --patch "stringData: {$2: '$3'}"; }
-		set_key mailraft-smarthost password $(cat smarthost.password)
-		set_key mailraft-join secret $(openssl rand -hex 32)
-		set_key mailraft-users other $(cat smarthost.password)`)
+	r.write("app2.password", password)
+	r.sh(r.guide.Block("kubectl replace"))
+	r.sh(r.guide.Block("kubectl patch secret"))
+	r.sh(`kubectl patch secret mailraft-join --patch "stringData: {secret: '$(openssl rand -hex 32)'}"`)
 
 	r.await("the new user can log in", func() error {
-		c, err := r.loginAs("other", password)
+		c, err := r.loginAs("app2", password)
 		if err == nil {
 			c.Close()
 		}
 		return err
 	})
 	r.awaitAccepted(50)
+	r.await("every member can log in", func() error {
+		_, err := r.try(r.guide.Block("next-hop test"))
+		return err
+	})
 }
 
 func restart(r *release) {

@@ -26,6 +26,9 @@ const (
 	relayedRecipient  = "user@example.com"
 	clientTimeout     = 10 * time.Second
 	serverAddress     = "192.168.77.1" // of both mail servers, according to the cluster's DNS
+
+	// The smart host also plays a second provider under this name.
+	otherProvider, otherPassword = "other.example.net", "the other provider's password"
 )
 
 // traffic plays the applications and the mail servers, and records what becomes
@@ -38,6 +41,8 @@ type traffic struct {
 	smarthostPassword atomic.Value // a string
 	isDown            atomic.Bool  // the smart host defers all mail
 	isOverQuota       atomic.Bool  // the smart host rejects all mail
+	otherLogins       atomic.Int32 // successful logins to otherProvider
+	leaks             atomic.Int32 // logins to one provider with the other's password
 
 	mu       sync.Mutex
 	accepted []string
@@ -211,8 +216,8 @@ func (tr *traffic) serve(port string, config *tls.Config) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	server := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) {
-		return &session{traffic: tr, isLMTP: config == nil}, nil
+	server := smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
+		return &session{traffic: tr, conn: c, isLMTP: config == nil}, nil
 	}))
 	server.TLSConfig, server.LMTP = config, config == nil
 	server.ErrorLog = log.New(io.Discard, "", 0) // broken connections are expected
@@ -223,6 +228,7 @@ func (tr *traffic) serve(port string, config *tls.Config) (io.Closer, error) {
 // A session is a member's connection to one of the mail servers.
 type session struct {
 	*traffic
+	conn       *smtp.Conn
 	isLMTP     bool
 	isLoggedIn bool
 }
@@ -231,8 +237,18 @@ func (s *session) AuthMechanisms() []string { return []string{sasl.Plain} }
 
 func (s *session) Auth(string) (sasl.Server, error) {
 	return sasl.NewPlainServer(func(_, user, password string) error {
-		if s.isLoggedIn = user == "relay" && password == s.smarthostPassword.Load(); !s.isLoggedIn {
+		state, _ := s.conn.TLSConnectionState()
+		isOther := state.ServerName == otherProvider
+		if isOther != (password == otherPassword) {
+			s.leaks.Add(1)
 			return smtp.ErrAuthFailed
+		}
+
+		if s.isLoggedIn = user == "relay" && (isOther || password == s.smarthostPassword.Load()); !s.isLoggedIn {
+			return smtp.ErrAuthFailed
+		}
+		if isOther {
+			s.otherLogins.Add(1)
 		}
 		return nil
 	}), nil

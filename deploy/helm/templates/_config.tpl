@@ -23,7 +23,7 @@ tls-key = "/secrets/tls/tls.key"
 {{- end }}
 
 [[smtp.listener]]
-listen = ":2525"
+listen = ":{{ .Values.containerPorts.smtp }}"
 role = "mx"
 relay-networks = {{ toJson .Values.relayNetworks }}
 {{- with .Values.rewriteSender }}
@@ -32,7 +32,7 @@ rewrite-sender = {{ toJson . }}
 
 {{- if .Values.usersSecret }}
 [[smtp.listener]]
-listen = ":2587"
+listen = ":{{ .Values.containerPorts.submission }}"
 role = "submission"
 # The users are applications, which have no addresses of their own.
 sender-login-check = false
@@ -47,6 +47,7 @@ passwords-dir = "/secrets/users"
 {{- with .Values.smarthost }}{{ if or .user .clientCertSecret }}
 [deliver.credential.smarthost]
 hosts = [{{ (urlParse .address).hostname | toJson }}]
+check-host-file = true
 {{- if .user }}
 user = {{ toJson .user }}
 {{- with .mechanism }}
@@ -161,6 +162,21 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
   {{- end }}
   {{- if and .address (eq .address (.settings.fallback | default "")) }}
     {{- fail "smarthost.settings.fallback must differ from smarthost.address" }}
+  {{- end }}
+{{- end }}
+{{- with .Values.containerPorts }}
+  {{- if ne (list (int .smtp) (int .submission) 8025 8125 | uniq | len) 4 }}
+    {{- fail "containerPorts must differ from each other, and from 8025 and 8125" }}
+  {{- end }}
+{{- end }}
+{{- range .Values.extraEnv }}
+  {{- if has .name (list "POD_NAME" "POD_IP" "ZONE") }}
+    {{- fail (print "extraEnv can't set " .name ", because the chart does") }}
+  {{- end }}
+{{- end }}
+{{- range list "app.kubernetes.io/name" "app.kubernetes.io/instance" "mailraft/relay-networks" }}
+  {{- if hasKey ($.Values.podLabels | default dict) . }}
+    {{- fail (print "podLabels can't set " . ", because the Service selects pods by it") }}
   {{- end }}
 {{- end }}
 {{- if $config.cluster.witness }}

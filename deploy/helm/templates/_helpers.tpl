@@ -16,11 +16,22 @@ labels:
 {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The members aren't root, so a port below 1024 needs this sysctl. It only affects the pod, and is allowed by default. */}}
+{{- define "mailraft.podSecurityContext" -}}
+{{- $context := deepCopy (.Values.podSecurityContext | default dict) }}
+{{- $sysctl := "net.ipv4.ip_unprivileged_port_start" }}
+{{- $lowest := min .Values.containerPorts.smtp .Values.containerPorts.submission }}
+{{- if and (lt $lowest 1024) (not (contains $sysctl (toJson $context))) }}
+  {{- $_ := set $context "sysctls" (append ($context.sysctls | default list) (dict "name" $sysctl "value" (toString $lowest))) }}
+{{- end }}
+{{- toJson $context }}
+{{- end }}
+
 {{/* What the members and the test pod have in common: the first part for the pod, the second for its container. */}}
 {{- define "mailraft.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext: {{ toJson .Values.podSecurityContext }}
+securityContext: {{ include "mailraft.podSecurityContext" . }}
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}

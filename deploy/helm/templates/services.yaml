@@ -18,10 +18,11 @@ spec:
     # A Service changes at once, but pods keep their old relay networks until they restart.
     mailraft/relay-networks: "false"
     {{- end }}
+  # Without appProtocol, Istio would wait for the client to speak first, while the client waits for our greeting.
   ports:
-    - {name: smtp, port: 25, targetPort: smtp}
+    - {name: smtp, port: 25, targetPort: smtp, appProtocol: tcp}
     {{- if .Values.usersSecret }}
-    - {name: submission, port: 587, targetPort: submission}
+    - {name: submission, port: 587, targetPort: submission, appProtocol: tcp}
     {{- end }}
 ---
 apiVersion: v1
@@ -35,5 +36,5 @@ spec:
   selector:
     {{- include "mailraft.selector" . | nindent 4 }}
   ports:
-    - {name: cluster, port: 8025}
+    - {name: cluster, port: 8025, appProtocol: tcp}
     - {name: http, port: 8125}

@@ -19,6 +19,7 @@ spec:
       labels:
         {{- include "mailraft.selector" . | nindent 8 }}
         mailraft/relay-networks: {{ include "mailraft.hasRelayNetworks" . | quote }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         checksum/config: {{ include "mailraft.startupConfig" . | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
@@ -49,9 +50,10 @@ spec:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             # This is empty unless Kubernetes copies the node's topology labels to the pod.
             - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
-            - {name: smtp, containerPort: 2525}
-            - {name: submission, containerPort: 2587}
+            - {name: smtp, containerPort: {{ .Values.containerPorts.smtp }}}
+            - {name: submission, containerPort: {{ .Values.containerPorts.submission }}}
             - {name: cluster, containerPort: 8025}
             - {name: http, containerPort: 8125}
           {{- if .Values.maintenance }}
