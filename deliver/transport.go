@@ -78,8 +78,8 @@ type RecipientResult struct {
 	// Down is set if the failure affects the whole destination: the connection,
 	// greeting or login failed, or a mailbox server can't take any mail.
 	Down bool
-	// LoginRejected is set along with Down if the server refused our credential,
-	// which won't change by itself.
+	// LoginRejected is set along with Down if the server refused our credential
+	// or we can't use it, which won't change by itself.
 	LoginRejected bool
 	// Throttled is set if a smart host replied 421 in a session's first
 	// transaction, so that a retry would only cost another login.

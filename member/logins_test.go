@@ -229,8 +229,8 @@ func TestPasswordForAnotherHostIsNotSent(t *testing.T) {
 	hostFile := filepath.Join(filepath.Dir(h.configs[0].Deliver.Credentials["isp"].PasswordFile), "host")
 	h.writeConfig(hostFile, "other.test\n")
 	m := h.submit(0, []byte("Subject: test\r\n\r\nbody\r\n"), "u@far.test")
-	h.until("a delivery has failed", func() bool {
-		return slices.ContainsFunc(h.members[0].deliverer.Destinations(), func(d deliver.DestinationStatus) bool { return d.Failures > 0 })
+	h.until("a delivery has failed for a lasting reason", func() bool {
+		return slices.ContainsFunc(h.members[0].deliverer.Destinations(), func(d deliver.DestinationStatus) bool { return d.LoginRejected })
 	})
 	h.awaitSettingsProblem(0, "is for another server")
 	if row, _ := h.row(0, m.ID); !row.Active() || s.logins.Load() > 0 {

@@ -88,7 +88,7 @@ type loginError struct{ error }
 func (e loginError) Unwrap() error { return e.error }
 
 // rejectionError marks a failed login that's unlikely to succeed if repeated:
-// a 5xx reply to AUTH, or an oauth.RejectionError.
+// a 5xx reply to AUTH, an oauth.RejectionError, or a credential that we can't use.
 type rejectionError struct {
 	error
 	blamesMethod bool // another authMethod may work
@@ -102,7 +102,7 @@ func isLoginRejected(err error) bool { return errors.As(err, new(rejectionError)
 func (t *Transport) openWithCredential(ctx context.Context, to target) (s *session, err error) {
 	c, err := t.loadCredential(to)
 	if err != nil {
-		return nil, err
+		return nil, rejectionError{error: err}
 	}
 
 	if c.OAuth.TokenURL != "" {
