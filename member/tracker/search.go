@@ -81,7 +81,11 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 		before = olderID(before, q.Before)
 	}
 
-	recorded := t.currentPosition().LastMessage // all messages up to this ID have been recorded
+	pos := t.currentPosition()
+	recorded := pos.LastMessage // all messages up to this ID have been recorded
+	if s.oldest < s.since { // a poll for failures won't ask again, so it can't wait for the records
+		s.readOutcomes(max(pos.RecordedUntil, s.since), now, olderID(before, mail.NewID(recorded.Time()+1, 0, 0)))
+	}
 	// If the filter's states only apply to active (undelivered) messages, we
 	// can skip the records. ActiveOnly can also be true for a filter without
 	// states, but a tracking search then includes finished messages.
@@ -159,6 +163,16 @@ func (s *searcher) readState(after, before mail.ID) {
 			return
 		}
 		if s.matches(m) {
+			s.found = append(s.found, m)
+		}
+	}
+}
+
+// readOutcomes collects matching messages from the replicated state that had an
+// outcome between from and until, with IDs below before.
+func (s *searcher) readOutcomes(from, until mail.Time, before mail.ID) {
+	for m := range tables.LoadEach(s.view.FinishedBetween(from, until), s.view.Message) {
+		if m.ID.Compare(before) < 0 && s.matches(m) {
 			s.found = append(s.found, m)
 		}
 	}

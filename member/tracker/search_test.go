@@ -266,11 +266,10 @@ func TestFailuresAreFoundByWhenTheyHappened(t *testing.T) {
 		e.Recipients[0].State, e.Recipients[0].Done = tables.Failed, t.Now()
 		t.Save(e)
 	})
-	follow(t, tr)
 
 	failed, at := []api.State{api.StateFailed}, b.at.Time
 	moment := func(d time.Duration) api.Moment { return api.MomentAt(at.Add(d)) }
-	for _, when := range []string{"in the Safety Net", "after its hold time"} {
+	for _, when := range []string{"before it is recorded", "after its hold time"} {
 		for name, c := range map[string]struct {
 			query api.Filter
 			want  int
@@ -286,6 +285,7 @@ func TestFailuresAreFoundByWhenTheyHappened(t *testing.T) {
 				t.Errorf("%s, %s: found %q, want %d", when, name, got, c.want)
 			}
 		}
+		follow(t, tr)
 		b.apply(func(t *tables.Tx) {
 			if e := t.OpenMessage(id); e != nil {
 				t.Drop(e)
