@@ -186,7 +186,7 @@ func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error
 		defer v.Close()
 
 		err := directory.Verify(v, rcpt, relay)
-		if mail.IsPermanent(err) && !v.HasDomains() {
+		if err != nil && !v.HasDomains() {
 			q.lackedDomains.Store(true)
 			return reply.NoDomains.Reply()
 		}
