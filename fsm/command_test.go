@@ -597,6 +597,9 @@ func (s *script) directory(a args) string {
 		if x.NextHop = directory.Addr(a.get("next-hop", "")); x.NextHop != "" {
 			x.Kind = directory.Relay
 		}
+		if a.get("outgoing", "") == "true" {
+			x.Kind = directory.Outgoing
+		}
 		for _, route := range list("sender-routes") {
 			sender, hop, _ := strings.Cut(route, ">")
 			x.SenderRoutes = append(x.SenderRoutes, directory.SenderRoute{Sender: sender, NextHop: directory.Addr(hop)})

@@ -95,7 +95,10 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 
 	renamed := hasDestination && !isSameAddress(to.Address, current.Address)
 	sameDestination := tables.SameName(to.Database, current.Database) && to.NextHop == current.NextHop
-	isUnchanged := !to.Unrouted && sameDestination && !renamed
+	// A relay domain that has become outgoing must let go of its mail, which could
+	// otherwise not take the default route later.
+	leftOwnDomain := to.HasDomainRoute && !current.HasDomainRoute && t.Settings().Boundary.UsesFormat(2)
+	isUnchanged := !to.Unrouted && sameDestination && !renamed && !leftOwnDomain
 	switch {
 	case !hasDestination && to.Unrouted:
 		return to, false
