@@ -12,7 +12,7 @@ func TestEndAfterBareCR(t *testing.T) {
 	p := dial(t, addr)
 	p.send(hello + envelope + "DATA\r\na\r\r\n.\r\nNOOP\r\n")
 	p.want("250", "250", "250", "354", "250 2.0.0 Ok: queued", "250")
-	if got := q.take(); len(got) != 1 || got[0].body != "a \r\n" {
+	if got := q.take(); len(got) != 1 || got[0].body != "a\r\n" {
 		t.Fatalf("%+v", got)
 	}
 }
@@ -25,6 +25,7 @@ func TestBareLineEndingsInBDATChunks(t *testing.T) {
 		{[]string{"a\r", "\nb"}, "a\r\nb\r\n"},
 		{[]string{"a\r", "b\r"}, "a b \r\n"},
 		{[]string{"a\n", "\nb\r\n"}, "a\r\n\r\nb\r\n"},
+		{[]string{"a\r\r", "\r\nb"}, "a\r\nb\r\n"},
 		{[]string{"a", ""}, "a\r\n"},
 		{[]string{"", ""}, ""},
 		{[]string{"\r\n.\r\n", "x\r\n"}, "\r\n.\r\nx\r\n"},

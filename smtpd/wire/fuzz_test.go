@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -88,11 +89,12 @@ func refData(in string) (text, rest string, ok bool) {
 	}
 }
 
+var lineEnd = regexp.MustCompile(`\r{0,100}\n`)
+
 // refClean is a simple reference implementation of cleaner.
 func refClean(text string) string {
 	const mark = "\x00\x01pair\x01\x00"
-	text = strings.ReplaceAll(text, "\r\n", mark)
-	text = strings.ReplaceAll(text, "\n", mark)
+	text = lineEnd.ReplaceAllLiteralString(text, mark)
 	text = strings.ReplaceAll(text, "\r", " ")
 	parts := strings.Split(text, mark)
 	for i := range parts {
@@ -175,6 +177,7 @@ func refChunks(in string, size int64, last bool) (text string, whole bool) {
 func FuzzChunks(f *testing.F) {
 	for _, s := range []string{"abcBDAT 2 LAST\r\nde", "abcBDAT 0\r\nBDAT 1 last\r\n\nNOOP\r\n",
 		"abcNOOP\r\nBDAT 1 LAST\r\nx", "abcRSET\r\n", "abcBDAT 2 LAST\r\nd", "ab\rBDAT 1 LAST\r\n\n",
+		"a\r\rBDAT 1\r\n\rBDAT 4 LAST\r\n\nb\r\r",
 		"abcBDAT 99999999999999999999\r\n", "abcBDAT 1\nx", "abc" + strings.Repeat("x", 3000) + "\r\nBDAT 0 LAST\r\n"} {
 		for _, step := range []int{1, 3, 4096} {
 			f.Add([]byte(s), step, 3, false)
