@@ -3,6 +3,7 @@ package smtpd
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"net"
 	"net/netip"
 	"time"
@@ -139,7 +140,25 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	if cl != nil {
 		args = append(args, "session", cl.sessionID, "remote", cl.ipText, "sender", cl.sender())
 	}
+	if cl != nil && cl.inRelayNetwork && !c.IsLenient && isCarelessness(c, e) {
+		args = append(args, "hint", "to accept such mail from a device, set lenient-relay-networks = true in its [[smtp.listener]]")
+	}
 	s.log.Info("rejected", args...)
+
+	if e == reply.UnexpectedHandshake {
+		s.handshakeFailed(c, c.LocalAddr(), errors.New(e.Text))
+	}
+}
+
+// isCarelessness reports whether Listener.Lenient could have prevented rejection e.
+func isCarelessness(c *wire.Conn, e *reply.Entry) bool {
+	switch e {
+	case reply.EarlyTalker, reply.Unsynchronized, reply.CommandFraming, reply.EHLORequired:
+		return true
+	case reply.MessageTimeout, reply.ConnectionLost:
+		return c.SawLenientEnd && !c.IsForwarded
+	}
+	return false
 }
 
 // reportRejection passes the client's details and as much of the envelope as we

@@ -146,6 +146,7 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 		inRelayNetwork: containsAddr(listener.RelayNetworks, addr),
 	}
 	c.Owner = cl
+	c.IsLenient = cl.inRelayNetwork && listener.Lenient
 
 	// A connection from a load balancer is admitted as known. If the real
 	// client turns out to be untrusted, it has to switch to an unreserved slot.

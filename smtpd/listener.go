@@ -31,13 +31,16 @@ type Listener struct {
 	// without authenticating, and may use XFORWARD. Including an untrusted host
 	// makes the server an open relay for it.
 	RelayNetworks []netip.Prefix
+	// Lenient relaxes the protocol for clients in RelayNetworks; see [wire.Conn.IsLenient].
+	Lenient bool
 
 	// RelayClient reports whether a client's TLS certificate allows it to
 	// relay, and if so returns the client's name. It may be nil.
 	RelayClient func(tls.ConnectionState) (name string, ok bool)
 
 	Auth AuthPolicy
-	// SenderCheck restricts authenticated users to their own envelope sender addresses.
+	// SenderCheck restricts authenticated users to their own sender addresses,
+	// in both the envelope and the header.
 	SenderCheck bool
 	// RewriteSender, if set, replaces the envelope sender and From address of
 	// submitted mail, after SenderCheck and before the milters. It must be a

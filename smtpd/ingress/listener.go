@@ -32,6 +32,8 @@ type Listener struct {
 	// RelayNetworks lists the addresses and networks that may relay, that is,
 	// send mail to external domains.
 	RelayNetworks []string `toml:"relay-networks"`
+	// LenientRelayNetworks tolerates careless SMTP from clients in RelayNetworks.
+	LenientRelayNetworks bool `toml:"lenient-relay-networks"`
 
 	// ClientCA and RelayClients allow relaying based on a TLS client
 	// certificate. Each entry in RelayClients is either a name in a certificate
@@ -201,6 +203,10 @@ func (l *Listener) completeAuth(c *Config) error {
 func (l *Listener) completeRelay() (err error) {
 	if l.relay, err = parseNetworks(l.RelayNetworks, "which would create an open relay"); err != nil {
 		return fmt.Errorf("relay-networks: %w", err)
+	}
+
+	if l.LenientRelayNetworks && len(l.relay) == 0 {
+		return errors.New("lenient-relay-networks: has no effect without relay-networks; list the devices' addresses there")
 	}
 
 	hasNames := false // whether any client is listed by name rather than fingerprint

@@ -68,6 +68,8 @@ func TestListenerConfig(t *testing.T) {
 		{"no network", "[[smtp.listener]]\nlisten = \"127.0.0.1:26\"\nrole = \"internal\"\nrelay-networks = [\"example.test\"]", `"example.test" is not a network; use CIDR notation, such as 192.0.2.0/24 or 2001:db8::/64`},
 		{"a network with a slip", "[[smtp.listener]]\nlisten = \"127.0.0.1:26\"\nrole = \"internal\"\nrelay-networks = [\"10.1.2.3/16\"]", `"10.1.2.3/16" has host bits set; did you mean 10.1.0.0/16?`},
 		{"relay networks for submission", tls + "[[smtp.listener]]\nlisten = \"127.0.0.1:587\"\nrole = \"submission\"\nrelay-networks = [\"10.1.0.0/16\"]", `use a separate listener with the internal role`},
+		{"lenient", listener(`role = "mx"`, `relay-networks = ["192.0.2.1"]`, `lenient-relay-networks = true`), "127.0.0.1:26 mx off"},
+		{"lenient for nobody", listener(`role = "mx"`, `lenient-relay-networks = true`), "list the devices' addresses there"},
 		{"auth for a few", tls + auth + listener(`role = "mx"`, `auth = "may"`, `sender-login-check = true`), "127.0.0.1:26 mx may auth may check"},
 		{"senders are not checked", tls + auth + listener(`role = "submission"`, `sender-login-check = false`), "127.0.0.1:26 submission required auth required"},
 		{"no users", tls + listener(`role = "submission"`), `auth: policy "required" needs users, passwords-dir or dovecot in [smtp.auth]`},

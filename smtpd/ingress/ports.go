@@ -174,6 +174,7 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 		Role:          l.role,
 		TLS:           l.tls,
 		RelayNetworks: l.relay,
+		Lenient:       l.LenientRelayNetworks,
 		ProxyFrom:     l.proxyFrom,
 		Auth:          l.auth,
 		// Config.Complete has set SenderLoginCheck, so it isn't nil.

@@ -107,7 +107,7 @@ func (c *Conn) readResponse() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	text, ok := trimCRLF(line)
+	text, ok := c.trimLineEnd(line)
 	switch {
 	case !ok:
 		c.closeAfterReply = true // a bare CR, bare LF or NUL may be an attempt to smuggle commands

@@ -79,9 +79,9 @@ func (c *Conn) nextCommand() error {
 
 // readCommand returns the next command line without its CRLF, rejecting and
 // skipping any lines that are too long. It ends the session and returns io.EOF
-// on invalid framing, too many errors, a transaction timeout, server shutdown
-// (errDrained) or eviction from a full server (errRevoked). Other read errors,
-// including a command timeout, are returned unchanged.
+// on invalid framing, a TLS handshake, too many errors, a transaction timeout,
+// server shutdown (errDrained) or eviction from a full server (errRevoked). Other
+// read errors, including a command timeout, are returned unchanged.
 func (c *Conn) readCommand() (string, error) {
 	// If a command such as RSET arrived in place of the next BDAT chunk,
 	// Message has aborted the message and left the command for us.
@@ -99,7 +99,14 @@ func (c *Conn) readCommand() (string, error) {
 		if c.inTransaction {
 			waitingFor = phaseTransaction
 		}
-		line, err := c.readLine(c.deadlineIn(c.cfg.Timeouts.Command), waitingFor)
+		deadline := c.deadlineIn(c.cfg.Timeouts.Command)
+		line, err := c.readLineUsing(func() error {
+			err := c.fill(deadline, waitingFor)
+			if c.isUnexpectedHandshake(c.unread()) { // don't wait for an LF that may never come
+				return errUnexpectedHandshake
+			}
+			return err
+		})
 		transactionExpired := c.inTransaction && !time.Now().Before(c.txDeadline)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded) && transactionExpired:
@@ -111,14 +118,14 @@ func (c *Conn) readCommand() (string, error) {
 				return "", c.closeGracefully()
 			}
 			continue
-		case err == errDrained || err == errRevoked:
+		case err == errDrained || err == errRevoked || err == errUnexpectedHandshake:
 			// These errors are also the replies to send.
 			return "", c.hangUpNow(err.(*mail.Reply))
 		case err != nil:
 			return "", err
 		}
 
-		text, ok := trimCRLF(line)
+		text, ok := c.trimLineEnd(line)
 		if !ok {
 			return "", c.hangUpNow(reply.CommandFraming.Reply())
 		}
@@ -136,13 +143,16 @@ func (c *Conn) deadlineIn(wait time.Duration) time.Time {
 	return end
 }
 
-// trimCRLF strips the CRLF and any trailing whitespace from a command line. It
+// trimLineEnd strips the CRLF and any trailing whitespace from a command line. It
 // returns false if the line doesn't end in CRLF, or contains a bare CR or NUL
 // (RFC 5321 §2.3.8). The caller must then close the connection, because the
 // line may be an attempt to smuggle commands inside a message relayed by
-// another server.
-func trimCRLF(line []byte) (string, bool) {
+// another server. A lenient connection may have any number of CRs before the LF.
+func (c *Conn) trimLineEnd(line []byte) (string, bool) {
 	text, ok := bytes.CutSuffix(line, []byte("\r\n"))
+	if c.IsLenient {
+		text, ok = bytes.TrimRight(line, "\r\n"), true
+	}
 	if !ok || bytes.ContainsAny(text, "\r\x00") {
 		return "", false
 	}
@@ -187,6 +197,11 @@ func (c *Conn) dispatch(text string) error {
 		return nil
 	}
 
+	if verb == "MAIL" && c.helloVerb == "" && c.IsLenient {
+		c.supplyHello(text)
+		return nil
+	}
+
 	c.setCommand(verb, text)
 	if rules.noProgress && c.countNoProgressCommand() {
 		return nil
@@ -217,6 +232,14 @@ func (c *Conn) dispatch(text string) error {
 	}
 	c.passToLibrary(c.commandLine)
 	return nil
+}
+
+// supplyHello gives go-smtp the HELO that the client has omitted, and leaves the
+// client's command to be handled next.
+func (c *Conn) supplyHello(command string) {
+	c.helloVerb, c.pendingCommand = "HELO", command
+	c.dropLibraryReply = true
+	c.passToLibrary("HELO unknown")
 }
 
 // normalForwardCount is how many XFORWARD commands Postfix sends for each

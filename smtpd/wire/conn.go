@@ -33,6 +33,13 @@ type Conn struct {
 	// clear both fields after each transaction.
 	IsForwarded    bool
 	OriginalClient mail.Forwarded
+	// IsLenient lets the client end its lines with a bare LF or CR CR LF, send
+	// without waiting for replies, and omit HELO. That gives up the protection
+	// against SMTP smuggling, so Config.Identify must only set it for trusted
+	// clients.
+	IsLenient bool
+	// SawLenientEnd is set if IsLenient would have ended the latest DATA message sooner.
+	SawLenientEnd bool
 
 	cfg               *Config
 	socket            net.Conn // underlying network connection
@@ -74,7 +81,7 @@ type session struct {
 
 	verb             string // command that the next reply is for
 	commandLine      string // full line for verb, as passed to go-smtp; may be logged
-	pendingCommand   string // command that interrupted a BDAT message, to be handled next
+	pendingCommand   string // command to be handled next, such as one that interrupted a BDAT message
 	passwordPossible bool   // the client may have sent AUTH, so unknown commands could be passwords
 	errorCount       int    // rejected commands since the last accepted message; see Config.MaxErrors
 	noProgressCount  int    // commands such as NOOP since the last accepted message; see Config.MaxCommands

@@ -103,6 +103,10 @@ func (c *Conn) checkEarlyTalker() *mail.Reply {
 		return nil
 	case hasProxyPrefix(input):
 		return reply.ProxyUnlisted.Reply()
+	case c.isUnexpectedHandshake(input):
+		return reply.UnexpectedHandshake.Reply()
+	case c.IsLenient:
+		return nil
 	}
 	return reply.EarlyTalker.Reply()
 }
@@ -144,7 +148,7 @@ func (c *Conn) detectEarlyInput() []byte {
 }
 
 // peekInput returns enough of the socket's pending input to recognize a PROXY
-// header, without blocking or consuming it.
+// header or a TLS handshake, without blocking or consuming it.
 func peekInput(nc net.Conn) []byte {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -166,9 +170,9 @@ func peekInput(nc net.Conn) []byte {
 // checkSynchronized reports whether the client may continue after EHLO or HELO.
 // Pipelining isn't allowed until our reply has offered it (RFC 2920 §3.1), so
 // if more input has already arrived, we hang up unless Config.AllowEarlyTalkers
-// is set.
+// or c.IsLenient is set.
 func (c *Conn) checkSynchronized() bool {
-	if c.cfg.AllowEarlyTalkers || len(c.unread()) == 0 {
+	if c.cfg.AllowEarlyTalkers || c.IsLenient || len(c.unread()) == 0 {
 		return true
 	}
 	c.hangUp(reply.Unsynchronized.Reply())

@@ -46,6 +46,7 @@ type Message struct {
 // before then, its error becomes the reply to DATA.
 func (c *Conn) Begin() *Message {
 	c.msg = &Message{c: c, pace: c.newPace(), maxSize: c.cfg.MaxSize(), chunked: c.verb == "BDAT", chunkSize: c.chunkRemaining}
+	c.msg.dots.lenient = c.IsLenient && !c.IsForwarded // a forwarded message's text comes from a stranger
 	return c.msg
 }
 
@@ -122,6 +123,7 @@ func (m *Message) readData() ([]byte, error) {
 	for {
 		text, used, end := m.dots.step(m.c.unread())
 		m.c.readPos += used
+		m.c.SawLenientEnd = m.dots.sawLenientEnd
 		switch {
 		case end:
 			return nil, io.EOF
@@ -226,7 +228,7 @@ func (m *Message) readCommand() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	text, ok := trimCRLF(line)
+	text, ok := m.c.trimLineEnd(line)
 	if !ok {
 		return "", m.abandon(reply.CommandFraming.Reply())
 	}

@@ -3,10 +3,12 @@ package wire
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"mailraft/internal/mail"
@@ -276,6 +278,12 @@ func (c *Conn) flush(timeout time.Duration) error {
 	c.outbuf = c.outbuf[:0]
 	if cap(c.outbuf) > maxRetainedOutput {
 		c.outbuf = nil
+	}
+
+	// A script may send everything and disconnect. It won't retry, so carry on
+	// with its input. An incomplete message still fails when we read it.
+	if c.IsLenient && (errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)) {
+		return nil
 	}
 	return err
 }

@@ -98,6 +98,20 @@ func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	c.cfg.HandshakeFailed(c, err)
 }
 
+// errUnexpectedHandshake is also the reply to send.
+var errUnexpectedHandshake error = reply.UnexpectedHandshake.Reply()
+
+// isUnexpectedHandshake reports whether input, which we expect to be a session's
+// first command, shows that the client is using implicit TLS. It recognizes a
+// handshake record (RFC 8446 §5.1), and the SSL 2.0 ClientHello with which old
+// devices start (RFC 5246 appendix E.2).
+func (c *Conn) isUnexpectedHandshake(input []byte) bool {
+	if c.tls != nil || c.helloVerb != "" || len(input) < 3 {
+		return false
+	}
+	return input[0] == 0x16 && input[1] == 3 || input[0] == 0x80 && input[2] == 1
+}
+
 // startTLS handles the STARTTLS command (RFC 3207).
 //
 // Nothing received in plaintext may carry over into the TLS session, because a
