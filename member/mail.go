@@ -97,6 +97,8 @@ func (m *Member) openMail() error {
 		Queue:           m.queue,
 		Directory:       queue.Directory{Queue: m.queue, Verifier: m.recipientVerifier},
 		IsOwnAddress:    isOwnAddress,
+		IsOurDomain:     m.queue.IsOurDomain,
+		SenderKey:       directory.SenderKey,
 		SubaddressUser:  m.queue.SubaddressUser,
 		Gate:            m.queue,
 		RefusesSessions: m.queue.RefusesSessions,

@@ -3,8 +3,6 @@ package smtpd
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/emersion/go-sasl"
@@ -17,8 +15,7 @@ import (
 
 // This file implements SMTP AUTH (RFC 4954), which lets users log in to relay
 // mail to other domains. Package wire handles the protocol exchange. Here we
-// verify passwords, throttle brute-force attempts, and check which sender
-// addresses a user may use.
+// verify passwords and throttle brute-force attempts.
 
 // Users verifies passwords. Authenticate returns users.ErrDenied if the
 // username or password is wrong. Any other error means that the password
@@ -208,35 +205,4 @@ func (s *Server) checkPassword(a attempt, login users.Login) (users.User, error)
 		s.authThrottle.recordInconclusive(a, login.Password, time.Now())
 	}
 	return user, err
-}
-
-// accountAllowsSender reports whether u may use address, as formatted by
-// mail.Address.String, as the envelope sender. It must be the user's own
-// address or match an entry in u.Senders, which can be an address, "@domain" or
-// "*". Matching is case-insensitive. domain is used to qualify a bare username.
-func accountAllowsSender(u *users.User, address, domain string) bool {
-	own := addressOf(u, domain)
-	isSame := func(s string) bool { return strings.EqualFold(mail.NormalizeAddress(s), address) }
-	at := strings.LastIndexByte(address, '@') // a quoted local part can also contain "@"
-	return isSame(own) || slices.ContainsFunc(u.Senders, func(s string) bool {
-		isSameDomain := strings.HasPrefix(s, "@") && at >= 0 && strings.EqualFold(s, address[at:])
-		return s == "*" || isSame(s) || isSameDomain
-	})
-}
-
-// directoryAllowsSender reports whether the cluster's recipient directory lists
-// sender as one of u's addresses, such as an alias. A sender is allowed if
-// either this or accountAllowsSender accepts it.
-func (s *Server) directoryAllowsSender(u *users.User, sender mail.Address) bool {
-	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
-	return err == nil && s.cfg.IsOwnAddress(own, sender)
-}
-
-// addressOf returns u's username as an address, appending domain if it doesn't
-// have one.
-func addressOf(u *users.User, domain string) string {
-	if strings.Contains(u.Name, "@") {
-		return u.Name
-	}
-	return u.Name + "@" + domain
 }

@@ -350,9 +350,9 @@ func TestMaySendAs(t *testing.T) {
 	for address, want := range map[string]bool{
 		"anna@example.test": true, "ANNA@Example.Test": true, "sales@example.test": true, "x@lists.example.test": true,
 		`"a@b"@lists.example.test`: true, "bob@example.test": false, "x@sub.lists.example.test": false, "x@alists.example.test": false,
-		"@lists.example.test": true, `"x@lists.example.test"@evil.example`: false, "lists.example.test": false,
+		"@lists.example.test": false, `"x@lists.example.test"@evil.example`: false, "lists.example.test": false,
 	} {
-		if got := accountAllowsSender(&anna, address, "example.org"); got != want {
+		if got := maySendAs(anna, address); got != want {
 			t.Errorf("anna as %s: got %t, want %t", address, got, want)
 		}
 	}
@@ -366,8 +366,14 @@ func TestMaySendAs(t *testing.T) {
 		{users.User{Name: "x", Senders: []string{"a.@example.test"}}, `"A."@example.test`, true},
 		{users.User{Name: "root", Senders: []string{"*"}}, "any@where.example", true},
 	} {
-		if got := accountAllowsSender(&c.user, c.address, "example.org"); got != c.want {
+		if got := maySendAs(c.user, c.address); got != c.want {
 			t.Errorf("%s as %s: got %t, want %t", c.user.Name, c.address, got, c.want)
 		}
 	}
+}
+
+// maySendAs reports whether u may use address, without any help from the directory.
+func maySendAs(u users.User, address string) bool {
+	a, err := mail.ParseAddress(address)
+	return err == nil && newServer(testConfig(&queue{})).maySendAs(&client{user: &u, listener: &Listener{SenderCheck: true}}, a)
 }

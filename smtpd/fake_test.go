@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -149,6 +150,16 @@ func (q *queue) Authenticate(_ context.Context, l users.Login) (users.User, erro
 	return users.User{Name: l.Name, Senders: []string{"sales@example.org"}, Recheck: recheck}, nil
 }
 
+// All implements UserLister.
+func (q *queue) All() []users.User {
+	return []users.User{
+		{Name: "anna", Senders: []string{"sales@example.org"}},
+		{Name: "bob@unlisted.example"},
+		{Name: "shop", Senders: []string{"@bücher.example", "billing@unlisted.example"}},
+		{Name: "gateway", Senders: []string{"*"}},
+	}
+}
+
 func (q *queue) take() []message {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -226,6 +237,8 @@ func newServer(cfg Config) *Server {
 	if cfg.IsOwnAddress == nil {
 		cfg.IsOwnAddress = func(_, _ mail.Address) bool { return false }
 	}
+	cfg.SenderKey = directory.SenderKey
+	cfg.IsOurDomain = func(domain string) bool { return directory.DomainKey(domain) == "example.org" }
 	if cfg.Rejected == nil {
 		cfg.Rejected = func(mail.Trace, mail.Envelope, string) {}
 	}

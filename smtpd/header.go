@@ -15,11 +15,16 @@ import (
 const maxFieldLength = 998
 
 // editableFields lists the fields that a headerEdit may remove, in lowercase.
-var editableFields = [...]string{"date", "message-id", "from", "reply-to", "sender", "dkim-signature"}
+var editableFields = slices.Concat(addressFields,
+	[]string{"date", "message-id", "bcc", "resent-bcc", "dkim-signature", "arc-message-signature"})
+
+// maxAddressText is how many bytes of the address fields with one name we keep,
+// and may put in an overlay. It's enough for about a thousand addresses.
+const maxAddressText = 32 << 10
 
 // headerParser parses a message's header as it streams in. The server never
 // holds a whole message in memory, so the parser only buffers one field at a
-// time. It:
+// time, apart from addressText. It:
 //
 //   - extracts Message-ID, Date and Subject, so the queue can be listed and
 //     searched without reading message content
@@ -45,7 +50,10 @@ type headerParser struct {
 	hasReplyTo bool   // there's a non-empty Reply-To field
 	// fieldBytes holds the total size of the fields with each of the names in
 	// editableFields.
-	fieldBytes [len(editableFields)]int64
+	fieldBytes map[string]int64
+	// addressText holds the complete fields for each name in addressFields, as
+	// long as their fieldBytes is within maxAddressText. If it's nil, none are kept.
+	addressText map[string][][]byte
 
 	name string // current field's name in lowercase, or ""
 	text []byte // current field's value, unfolded and truncated to maxFieldLength
@@ -72,12 +80,12 @@ func (h *headerParser) finish() {
 // PartField that starts with its name, followed by any number of PartMore parts
 // with the rest of its value. PartNone means that the scanner needs more input.
 func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
-	size := int64(len(part))
+	raw := part
 	switch kind {
 	case mail.PartNone:
 		return
 	case mail.PartOmitted:
-		h.omittedBytes += size
+		h.omittedBytes += int64(len(part))
 		return
 	case mail.PartField:
 		h.endField()
@@ -90,8 +98,8 @@ func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 		return
 	}
 
-	if i := slices.Index(editableFields[:], h.name); i >= 0 {
-		h.fieldBytes[i] += size
+	if slices.Contains(editableFields, h.name) {
+		h.recordEditable(kind, raw)
 	}
 
 	// part is now a piece of the current field's value.
@@ -100,11 +108,31 @@ func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 	h.text = append(h.text, part[:min(len(part), maxFieldLength-len(h.text))]...)
 }
 
+// recordEditable adds a part of the current field to h.fieldBytes and h.addressText.
+func (h *headerParser) recordEditable(kind mail.FieldPart, part []byte) {
+	h.fieldBytes[h.name] += int64(len(part))
+	if h.addressText == nil || !slices.Contains(addressFields, h.name) {
+		return
+	}
+
+	switch fields := h.addressText[h.name]; {
+	case h.fieldBytes[h.name] > maxAddressText:
+		delete(h.addressText, h.name)
+	case kind == mail.PartField:
+		h.addressText[h.name] = append(fields, bytes.Clone(part))
+	default:
+		fields[len(fields)-1] = append(fields[len(fields)-1], part...)
+	}
+}
+
+// isSigned reports whether the message has a DKIM or ARC signature.
+func (h *headerParser) isSigned() bool {
+	return h.fieldSize("DKIM-Signature") > 0 || h.fieldSize("ARC-Message-Signature") > 0
+}
+
 // fieldSize returns the total size of the fields with the given name, which must
 // be in editableFields.
-func (h *headerParser) fieldSize(name string) int64 {
-	return h.fieldBytes[slices.Index(editableFields[:], strings.ToLower(name))]
-}
+func (h *headerParser) fieldSize(name string) int64 { return h.fieldBytes[strings.ToLower(name)] }
 
 // overlay returns the header changes to apply whenever the stored message is
 // read, or nil if none are needed. The overlay removes the fields in scan.Omit,
@@ -142,8 +170,8 @@ func (h *headerParser) overlay(edit headerEdit) *mail.Overlay {
 //     another.
 //   - Bcc, Resent-Bcc and Content-Length are only stripped if isSubmitted is
 //     set, meaning that the mail comes from our own clients, many of which rely
-//     on the server to hide Bcc recipients. Other mail keeps them, since they
-//     may be covered by a signature.
+//     on the server to hide Bcc recipients. In other mail they may be covered
+//     by a signature, so editHeader decides once it has seen the whole header.
 func omittedFields(isSubmitted bool) []string {
 	names := []string{"Return-Path", mail.StampField, mail.ResubmitField}
 	if isSubmitted {

@@ -76,6 +76,9 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 
 	receiveEnd := time.Now()
 	edit := s.editHeader(&arriving.headerParser)
+	if err := s.checkAuthors(&arriving.headerParser, edit); err != nil {
+		return nil, err
+	}
 	verdict, err := s.filter.End(edit.removed, edit.added)
 	if err != nil {
 		return nil, err
@@ -112,8 +115,10 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	// in an overlay.
 	submission.Fields = stored.fields
 	submission.Overlay = stored.overlay(edit)
+	added := strings.Join(edit.added, "")
+	stored.measureLines([]byte(added))
 	submission.Envelope.MayFold = s.tx.isSubmitted() && stored.hasLongLine
-	adds8Bit := !mail.IsASCII(strings.Join(edit.added, ""))
+	adds8Bit := !mail.IsASCII(added)
 	dropUnusedExtensions(&submission.Envelope, stored.header8Bit || adds8Bit, stored.message8Bit || adds8Bit)
 
 	if took := time.Since(receiveEnd); took > maxFilterTime {
@@ -189,7 +194,14 @@ type inspector struct {
 }
 
 func (s *session) newInspector(next io.Writer) *inspector {
-	head := headerParser{isMember: s.srv.cfg.IsMember, scan: mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())}}
+	head := headerParser{
+		isMember:   s.srv.cfg.IsMember,
+		scan:       mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())},
+		fieldBytes: map[string]int64{},
+	}
+	if s.tx.env.Relay { // a stranger's addresses are neither completed nor checked
+		head.addressText = map[string][][]byte{}
+	}
 	return &inspector{headerParser: head, next: next, limits: &s.srv.cfg.Limits}
 }
 

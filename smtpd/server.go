@@ -85,6 +85,10 @@ type Config struct {
 
 	// IsOwnAddress reports whether sender belongs to user, for example as an alias.
 	IsOwnAddress func(user, sender mail.Address) bool
+	// IsOurDomain reports whether a domain's addresses belong to our own users.
+	IsOurDomain func(domain string) bool
+	// SenderKey normalizes an address or @DOMAIN, so that equivalent spellings are equal.
+	SenderKey func(string) string
 
 	Resolver Resolver // looks up client hostnames; nil disables lookups
 	SpoolDir string   // holds large messages during filtering; defaults to os.TempDir()

@@ -163,12 +163,10 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 		return "", reply.UTF8NotRequested.Reply()
 	}
 
-	path := addr.String()
-	isRestricted := cl.user != nil && cl.listener.SenderCheck
-	if isRestricted && !accountAllowsSender(cl.user, path, s.cfg.DefaultDomain) && !s.directoryAllowsSender(cl.user, addr) {
+	if !s.maySendAs(cl, addr) {
 		return "", reply.SenderDenied.Reply()
 	}
-	return path, nil
+	return addr.String(), nil
 }
 
 // Rcpt implements smtp.Session.

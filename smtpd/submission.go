@@ -15,8 +15,8 @@ import (
 )
 
 // This file completes the header of submitted mail (RFC 6409 §8), since other
-// servers may reject it otherwise, and applies Listener.RewriteSender. All
-// other mail is left alone; see transaction.isSubmitted.
+// servers may reject it otherwise, and applies Listener.RewriteSender. Other
+// mail only loses its Bcc fields; see transaction.isSubmitted.
 
 // headerEdit is a set of changes to a message's header.
 type headerEdit struct {
@@ -38,6 +38,31 @@ func (e *headerEdit) set(name, value string) {
 	e.added = append(e.added, field+"\r\n")
 }
 
+// removes reports whether e removes or replaces the fields with the given name.
+func (e *headerEdit) removes(name string) bool {
+	return slices.ContainsFunc(e.removed, func(removed string) bool { return strings.EqualFold(removed, name) })
+}
+
+// qualify appends domain to the unqualified addresses in the fields that e
+// doesn't change yet. addressText is the headerParser's.
+func (e *headerEdit) qualify(addressText map[string][][]byte, domain string) {
+	for _, name := range addressFields {
+		var fields []string
+		isChanged, size := false, 0
+		for _, field := range addressText[name] {
+			qualified := qualifyAddresses(name, string(field), domain)
+			fields = append(fields, qualified)
+			isChanged = isChanged || len(qualified) > len(field)
+			size += len(qualified)
+		}
+
+		if isChanged && size <= maxAddressText && !e.removes(name) {
+			e.removed = append(e.removed, name)
+			e.added = append(e.added, fields...)
+		}
+	}
+}
+
 // rewriteEnvelopeSender applies Listener.RewriteSender to a new transaction. The
 // null sender is kept, because it prevents bounce loops.
 func (s *session) rewriteEnvelopeSender(tx *transaction) {
@@ -55,8 +80,12 @@ func (s *session) rewriteEnvelopeSender(tx *transaction) {
 // updates h.fields to match.
 func (s *session) editHeader(h *headerParser) (e headerEdit) {
 	if !s.tx.isSubmitted() {
+		if !h.isSigned() {
+			e.removed = []string{"Bcc", "Resent-Bcc"}
+		}
 		return e
 	}
+
 	if h.fields.Date == "" {
 		h.fields.Date = time.Now().Format(time.RFC1123Z)
 		e.set("Date", h.fields.Date)
@@ -76,7 +105,7 @@ func (s *session) editHeader(h *headerParser) (e headerEdit) {
 		}
 	case needsRepair:
 		if author.address == "" {
-			author.address = "MAILER-DAEMON@" + s.srv.cfg.DefaultDomain
+			author.address = s.srv.nullAuthor()
 		}
 		e.set("From", author.String())
 	}
@@ -86,11 +115,20 @@ func (s *session) editHeader(h *headerParser) (e headerEdit) {
 
 	// A signature always covers From (RFC 6376 §5.4), and normally Sender. An
 	// invalid one would also stop long lines from being folded for a smart host.
-	if slices.Contains(e.removed, "From") || slices.Contains(e.removed, "Sender") {
+	breaksSignature := e.removes("From") || e.removes("Sender")
+	if breaksSignature {
 		e.removed = append(e.removed, "DKIM-Signature")
+	}
+
+	// A valid signature matters more than a domain in the other fields.
+	if breaksSignature || !h.isSigned() {
+		e.qualify(h.addressText, s.srv.cfg.DefaultDomain)
 	}
 	return e
 }
+
+// nullAuthor returns the From address for mail that has neither an author nor a sender.
+func (s *Server) nullAuthor() string { return "MAILER-DAEMON@" + s.cfg.DefaultDomain }
 
 // isOnlyAddress reports whether from, the value of a From field, is well-formed
 // and contains address and no other.

@@ -15,7 +15,9 @@ func TestSubmittedHeader(t *testing.T) {
 		app    = "app@host.example"
 		signed = "DKIM-Signature: v=1;\n b=x\n"
 		rest   = "Date: today\nMessage-ID: <1@a>\n"
+		from   = "From: a@b.example\n"
 	)
+	long := "To: root" + strings.Repeat(",\n a@b.example", maxAddressText/10) + "\n"
 	for _, c := range []struct{ rewrite, sender, header, want string }{
 		{"", app, "From: Anna  <a@b.example>\n" + rest, "From: Anna  <a@b.example>\n" + rest},
 		{"", app, "From: a@b.example; c@d.example\n" + rest, "From: a@b.example; c@d.example\n" + rest},
@@ -29,6 +31,15 @@ func TestSubmittedHeader(t *testing.T) {
 		{"", app, "From: \"root@host\" <root>\n" + rest, "From: \"root@host\" <root@example.org>\n" + rest},
 		{"", app, "From: Office Scanner\n" + rest, "From: \"Office Scanner\" <app@host.example>\n" + rest},
 		{"", app, "From: a@b.example\nDate:\nMessage-ID: \n \n", "Date: new\nMessage-ID: new\nFrom: a@b.example\n"},
+
+		{"", app, "From: root\nTo: root\n" + rest, "From: <root@example.org>\nTo: root@example.org\n" + rest},
+		{"", app, from + "To: a@b.example\nCC : x,\n\tOps <ops>\nCc: c@d.example\n" + rest,
+			"CC : x@example.org,\n\tOps <ops@example.org>\nCc: c@d.example\n" + from + "To: a@b.example\n" + rest},
+		{"", app, from + "Reply-To: help\nSender: www\n" + rest, "Sender: www@example.org\nReply-To: help@example.org\n" + from + rest},
+		{"", app, from + "To: root\n" + signed + rest, from + "To: root\n" + signed + rest},
+		{"", app, signed + "From: root\nTo: root\n" + rest, "From: <root@example.org>\nTo: root@example.org\n" + rest},
+		{"", app, from + long + rest, from + long + rest},
+		{shared, app, "From: relay@example.net\nSender: www\n" + rest, "From: relay@example.net\n" + rest},
 
 		{shared, app, "From: Anna <a@b.example>\nSender: c@d.example\nReply-To:\n" + rest,
 			"From: \"Anna\" <relay@example.net>\nReply-To: \"Anna\" <a@b.example>\n" + rest},
@@ -76,6 +87,42 @@ func TestSubmittedHeader(t *testing.T) {
 				t.Errorf("%s, %q: envelope is %+v, want sender %q", route, c.header, m.Envelope, wantSender)
 			}
 		}
+	}
+}
+
+func TestBccIsOnlyKeptInOthersSignedMail(t *testing.T) {
+	const bcc, rest = "BCC: a@example.org,\r\n b@example.org\r\nResent-Bcc: c@example.org\r\n", "Subject: x\r\n"
+	for route, isSubmitted := range map[string]bool{"DATA": true, "BDAT": true, "milter": true, "XFORWARD": false, "stranger": false} {
+		for _, signature := range []string{"", "DKIM-Signature: b=x\r\n", "ARC-Message-Signature: b=x\r\n"} {
+			m := submitBy(t, route, "", "a@b.example", bcc+rest+signature+"\r\nBcc: text\r\n")
+			got, err := m.delivered()
+			want := rest + signature + "\r\nBcc: text\r\n"
+			if signature != "" && !isSubmitted {
+				want = bcc + want
+			}
+			if err != nil || !strings.HasSuffix(got, want) || strings.Contains(strings.ToLower(strings.TrimSuffix(got, want)), "bcc") {
+				t.Errorf("%s: got %q (%v), want %q at the end and no other Bcc", route, got, err, want)
+			}
+		}
+	}
+}
+
+func TestDoubledCRsLeaveMIMEPartsIntact(t *testing.T) {
+	const text = "A:\r\nFrom: a@b.example\r\nDate: today\r\nMessage-ID: <1@a>\r\nContent-Type: multipart/mixed;\r\n boundary=p\r\n\r\n" +
+		"--p\r\nContent-Type: text/plain\r\n\r\nTotal: 120\r\n--p--\r\n"
+	for _, route := range []string{"DATA", "BDAT", "milter", "XFORWARD", "stranger"} {
+		for _, end := range []string{"\r\r\n", "\r\r\r\n"} {
+			m := submitBy(t, route, "", "a@b.example", strings.ReplaceAll(text, "\r\n", end))
+			if got, err := m.delivered(); got != text {
+				t.Errorf("%s, %q: got %q (%v)", route, end, got, err)
+			}
+		}
+	}
+}
+
+func TestLineThatGrowsTooLongMayBeFolded(t *testing.T) {
+	if m := submitBy(t, "DATA", "", "a@b.example", "To: "+strings.Repeat("root, ", 100)+"root\r\n\r\n"); !m.Envelope.MayFold {
+		t.Error("MayFold isn't set")
 	}
 }
 

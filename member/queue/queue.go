@@ -256,6 +256,15 @@ func (q *Queue) IsOwnAddress(user, sender mail.Address, aliasSources ...string) 
 	return directory.IsOwnAddress(v, user, sender, aliasSources...)
 }
 
+// IsOurDomain reports whether a domain's addresses belong to our own users, so
+// that a restricted login may not put someone else's in its From field.
+func (q *Queue) IsOurDomain(domain string) bool {
+	v := q.State.View()
+	defer v.Close()
+	d, isListed := v.Domain(directory.DomainKey(domain))
+	return isListed && d.Name != directory.DefaultRoute
+}
+
 // Report commits the results of delivery attempts and waits until this member
 // has applied them. It implements deliver.Reporter.
 //

@@ -72,4 +72,13 @@ var (
 	// SenderDenied is sent when `sender-login-check` is enabled on the listener and
 	// the user isn't allowed to send from this address.
 	SenderDenied = define(MailFrom, 553, "5.7.1", "You may not send as this address")
+
+	// AuthorDenied is sent when `sender-login-check` is enabled on the listener, and
+	// the header has [an address of yours that the user may not
+	// use](configuration.md#sender-restrictions).
+	AuthorDenied = define(Message, 550, "5.7.1", "You may not use %s in the %s header")
+
+	// AuthorTooLong is sent when `sender-login-check` is enabled on the listener, and
+	// `From` or a similar header exceeds 32 KiB.
+	AuthorTooLong = define(Message, 550, "5.7.1", "The %s header is too long to check")
 )

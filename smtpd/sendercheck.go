@@ -1,0 +1,131 @@
+package smtpd
+
+import (
+	"slices"
+	"strings"
+	"sync"
+
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
+	"mailraft/smtpd/users"
+)
+
+// This file implements Listener.SenderCheck. The envelope sender has to be one
+// of the user's addresses. The header may also name an outsider, as a contact
+// form does, but not someone else of ours.
+
+// UserLister is an optional interface for [Users] that know all their accounts.
+type UserLister interface {
+	All() []users.User
+}
+
+// authorFields lists the fields that say who a message is from.
+var authorFields = []string{"From", "Sender", "Resent-From", "Resent-Sender"}
+
+// isRestricted reports whether the client's sender addresses are checked.
+func (cl *client) isRestricted() bool { return cl.user != nil && cl.listener.SenderCheck }
+
+// maySendAs reports whether the client may use a as its own address.
+func (s *Server) maySendAs(cl *client, a mail.Address) bool {
+	if !cl.isRestricted() || slices.Contains(cl.user.Senders, "*") {
+		return true
+	}
+	grants := s.grantsOf(*cl.user)
+	if s.isGranted(grants, a) {
+		return true
+	}
+
+	// Only the directory knows a user's aliases, and whether sales+eu@ is a
+	// subaddress or someone else's mailbox.
+	own, err := mail.ParseAddress(s.addressOf(*cl.user))
+	if err == nil && s.cfg.IsOwnAddress(own, a) {
+		return true
+	}
+	base := withoutDetail(a)
+	return s.isGranted(grants, base) && s.cfg.IsOwnAddress(base, a)
+}
+
+// checkAuthors returns a *mail.Reply if the header that h has parsed, with e
+// applied, claims an address of ours that the client may not use.
+func (s *session) checkAuthors(h *headerParser, e headerEdit) error {
+	isRewritten := s.client.listener.RewriteSender != "" && s.tx.isSubmitted()
+	if !s.client.isRestricted() || isRewritten {
+		return nil
+	}
+
+	allGrants := sync.OnceValue(s.srv.allGrants)
+	for _, name := range authorFields {
+		if h.fieldSize(name) > maxAddressText {
+			return reply.AuthorTooLong.Reply(name)
+		}
+		for _, a := range editedAddresses(h, e, name, s.srv.cfg.DefaultDomain) {
+			isNullAuthor := s.tx.env.ReversePath == "" && a.String() == s.srv.nullAuthor()
+			if isNullAuthor || s.srv.maySendAs(s.client, a) {
+				continue
+			}
+			if s.srv.cfg.IsOurDomain(a.Domain) || s.srv.isGranted(allGrants(), a) || s.srv.isGranted(allGrants(), withoutDetail(a)) {
+				return reply.AuthorDenied.Reply(a, name)
+			}
+		}
+	}
+	return nil
+}
+
+// editedAddresses returns the addresses in the fields with the given name, once
+// e has been applied. It qualifies them with domain even where e doesn't, because
+// the next server might.
+func editedAddresses(h *headerParser, e headerEdit, name, domain string) (list []mail.Address) {
+	name = strings.ToLower(name)
+	fields := slices.Clone(e.added)
+	if !e.removes(name) {
+		for _, field := range h.addressText[name] {
+			fields = append(fields, qualifyAddresses(name, string(field), domain))
+		}
+	}
+
+	for _, field := range fields {
+		if fieldName, value, _ := strings.Cut(field, ":"); strings.EqualFold(strings.TrimSpace(fieldName), name) {
+			list = append(list, findAddresses(value)...)
+		}
+	}
+	return list
+}
+
+// allGrants returns the grants of all users, if they can be listed.
+func (s *Server) allGrants() (grants []string) {
+	if lister, ok := s.cfg.Users.(UserLister); ok {
+		for _, u := range lister.All() {
+			grants = append(grants, s.grantsOf(u)...)
+		}
+	}
+	return grants
+}
+
+// grantsOf returns u's own address and u.Senders, normalized by Config.SenderKey.
+func (s *Server) grantsOf(u users.User) []string {
+	grants := []string{s.cfg.SenderKey(s.addressOf(u))}
+	for _, sender := range u.Senders {
+		grants = append(grants, s.cfg.SenderKey(sender))
+	}
+	return grants
+}
+
+// isGranted reports whether grants has a or its domain. It ignores "*", which
+// would make every address in the world ours.
+func (s *Server) isGranted(grants []string, a mail.Address) bool {
+	return slices.Contains(grants, s.cfg.SenderKey(a.String())) || slices.Contains(grants, s.cfg.SenderKey("@"+a.Domain))
+}
+
+// addressOf returns u's username as an address, appending the default domain if
+// it doesn't have one.
+func (s *Server) addressOf(u users.User) string {
+	if strings.Contains(u.Name, "@") {
+		return u.Name
+	}
+	return u.Name + "@" + s.cfg.DefaultDomain
+}
+
+func withoutDetail(a mail.Address) mail.Address {
+	a.Local, _, _ = strings.Cut(a.Local, "+")
+	return a
+}
