@@ -110,6 +110,9 @@ func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 
 // recordEditable adds a part of the current field to h.fieldBytes and h.addressText.
 func (h *headerParser) recordEditable(kind mail.FieldPart, part []byte) {
+	if h.fieldBytes == nil {
+		h.fieldBytes = map[string]int64{}
+	}
 	h.fieldBytes[h.name] += int64(len(part))
 	if h.addressText == nil || !slices.Contains(addressFields, h.name) {
 		return

@@ -194,11 +194,7 @@ type inspector struct {
 }
 
 func (s *session) newInspector(next io.Writer) *inspector {
-	head := headerParser{
-		isMember:   s.srv.cfg.IsMember,
-		scan:       mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())},
-		fieldBytes: map[string]int64{},
-	}
+	head := headerParser{isMember: s.srv.cfg.IsMember, scan: mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())}}
 	if s.tx.env.Relay { // a stranger's addresses are neither completed nor checked
 		head.addressText = map[string][][]byte{}
 	}

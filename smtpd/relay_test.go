@@ -244,7 +244,7 @@ func TestForwardedMailFromSendmailKeepsItsHeader(t *testing.T) {
 	p := dial(t, addrs[0])
 	p.send(hello + "XFORWARD SOURCE=LOCAL\r\nMAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
 	p.want("250", "250", "250", "250", "354")
-	p.cmd("Bcc: d@example.org\r\n\r\nx\r\n.", "250")
+	p.cmd("To: root\r\n\r\nx\r\n.", "250")
 
 	if got := q.take()[0].Overlay; got != nil {
 		t.Errorf("the header was changed: %+v", got)
@@ -274,7 +274,7 @@ func TestXForward(t *testing.T) {
 		for range 2 {
 			p.send("MAIL FROM:<a@b.example>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n")
 			p.want("250", "250", "354")
-			p.cmd("Bcc: d@example.org\r\n\r\nx\r\n.", "250")
+			p.cmd("To: root\r\n\r\nx\r\n.", "250")
 		}
 		got := q.take()
 		if got[0].Trace.Forwarded != c.want {

@@ -91,7 +91,7 @@ func TestSubmittedHeader(t *testing.T) {
 }
 
 func TestBccIsOnlyKeptInOthersSignedMail(t *testing.T) {
-	const bcc, rest = "BCC: a@example.org,\r\n b@example.org\r\nResent-Bcc: c@example.org\r\n", "Subject: x\r\n"
+	const bcc, rest = "BCC: a@example.org,\r\n b@example.org\r\nResent-Bcc: c@example.org\r\n", "From: a@b.example\r\n"
 	for route, isSubmitted := range map[string]bool{"DATA": true, "BDAT": true, "milter": true, "XFORWARD": false, "stranger": false} {
 		for _, signature := range []string{"", "DKIM-Signature: b=x\r\n", "ARC-Message-Signature: b=x\r\n"} {
 			m := submitBy(t, route, "", "a@b.example", bcc+rest+signature+"\r\nBcc: text\r\n")
