@@ -34,7 +34,7 @@ var (
 
 	// UnexpectedHandshake is sent when the client starts with a TLS handshake, but
 	// the listener doesn't use implicit TLS. Devices often call that mode "SSL".
-	UnexpectedHandshake = define(Connect, 554, "5.5.0", `TLS handshake without STARTTLS; use STARTTLS, or a listener with tls = "implicit"`)
+	UnexpectedHandshake = define(Connect, 554, "5.5.0", "TLS handshake without STARTTLS; use STARTTLS, or a listener with tls = 'implicit'")
 
 	// Unsynchronized is sent when the client pipelines commands before PIPELINING has
 	// been advertised (RFC 2920 §3.1).
