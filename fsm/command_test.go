@@ -275,6 +275,7 @@ func (s *script) upload(a args) string {
 	}
 	sub.Envelope.Relay = a.get("relay", "false") == "true"
 	sub.Envelope.RewrittenFrom = a.get("rewritten-from", "")
+	sub.Envelope.Author = a.get("author", "")
 	sub.Trace.User = a.get("user", "")
 	if network := a.get("stranger", ""); network != "" {
 		sub.Trace.Client = mail.Client{Kind: mail.UntrustedClient, Name: network}

@@ -90,6 +90,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		Quarantine: verdict.Quarantine,
 		Filtered:   verdict.Filtered,
 	}
+	submission.Envelope.Author = s.routedAuthor(&arriving.headerParser)
 	hasRecipients, err := s.changeEnvelope(s.srv.ctx, &submission.Envelope, verdict)
 	if err != nil {
 		return nil, fmt.Errorf("apply mail filter changes to the envelope: %w", err)

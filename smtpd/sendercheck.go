@@ -19,6 +19,8 @@ type UserLister interface {
 	All() []users.User
 }
 
+var _ UserLister = (*users.File)(nil)
+
 // authorFields lists the fields that say who a message is from.
 var authorFields = []string{"From", "Sender", "Resent-From", "Resent-Sender"}
 
@@ -89,6 +91,21 @@ func editedAddresses(h *headerParser, e headerEdit, name, domain string) (list [
 		}
 	}
 	return list
+}
+
+// routedAuthor returns the value for mail.Envelope.Author. It's empty unless the
+// client could also have chosen that address's route with MAIL.
+func (s *session) routedAuthor(h *headerParser) string {
+	if s.tx.env.ReversePath != "" || !s.tx.isSubmitted() {
+		return ""
+	}
+
+	author, _ := completeAuthor(h.from, "" /* sender */, s.srv.cfg.DefaultDomain)
+	a, err := mail.ParseAddress(author.address)
+	if err != nil || !s.srv.maySendAs(s.client, a) {
+		return ""
+	}
+	return a.String()
 }
 
 // allGrants returns the grants of all users, if they can be listed.

@@ -120,3 +120,24 @@ func TestAuthorIsNotCheckedIfUnrestrictedOrRewritten(t *testing.T) {
 		}
 	}
 }
+
+func TestAuthorOnlyChoosesRouteOfNullSender(t *testing.T) {
+	for _, c := range []struct {
+		listener           Listener
+		sender, from, want string
+	}{
+		{Listener{SenderCheck: true}, "", "Sales <sales@example.org>", "sales@example.org"},
+		{Listener{SenderCheck: true}, "", "anna", "anna@example.org"},
+		{Listener{SenderCheck: true}, "", "visitor@far.example", ""},
+		{Listener{SenderCheck: true}, "anna@example.org", "sales@example.org", ""},
+		{Listener{SenderCheck: true, RewriteSender: "relay@example.org"}, "", "sales@example.org", "sales@example.org"},
+		{Listener{SenderCheck: true, RewriteSender: "relay@example.org"}, "", "boss@example.org", ""},
+		{Listener{}, "", "visitor@far.example", "visitor@far.example"},
+	} {
+		q := &queue{}
+		logInAsAnna(t, q, c.listener).submit(c.sender, "From: "+c.from, false)
+		if got := q.take(); len(got) != 1 || got[0].Envelope.Author != c.want {
+			t.Errorf("<%s>, %s: got %+v, want author %q", c.sender, c.from, got, c.want)
+		}
+	}
+}

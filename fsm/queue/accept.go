@@ -166,6 +166,9 @@ func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
 	// The new message isn't stored until t.Save.
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
+	if !t.Settings().Boundary.UsesFormat(2) {
+		e.Envelope.Author = ""
+	}
 	preventBounceLoop(&e.Envelope, t.Params().AlertSender)
 	e.Fields, e.Overlay = s.Fields, s.Overlay
 	e.Primary, e.Shadow = s.Primary, a.shadow

@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"cmp"
 	"iter"
 
 	"mailraft/internal/directory"
@@ -67,7 +68,8 @@ func (t Tables) DirectoryFor(m *Message) directory.Lookup {
 	if !m.Envelope.Relay || m.Trace.Client.Kind == mail.UntrustedClient {
 		return t
 	}
-	return directory.ForSender(t, m.OriginalSender())
+	coversSubaddresses := t.Settings().Boundary.UsesFormat(2)
+	return directory.ForSender(t, cmp.Or(m.OriginalSender(), m.Envelope.Author), coversSubaddresses)
 }
 
 // HasDefaultRoute reports whether the directory has the domain "*".

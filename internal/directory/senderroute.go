@@ -3,6 +3,7 @@ package directory
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -31,12 +32,16 @@ func SenderKey(sender string) string {
 }
 
 // ForSender returns a view of l in which the default route has the next hop for
-// the given envelope sender.
-func ForSender(l Lookup, sender string) Lookup { return senderLookup{Lookup: l, sender: sender} }
+// the given envelope sender. If coversSubaddresses is set, a subaddress without a
+// route of its own takes that of its base address.
+func ForSender(l Lookup, sender string, coversSubaddresses bool) Lookup {
+	return senderLookup{Lookup: l, sender: sender, coversSubaddresses: coversSubaddresses}
+}
 
 type senderLookup struct {
 	Lookup
-	sender string
+	sender             string
+	coversSubaddresses bool
 }
 
 // Domain implements Lookup.
@@ -50,17 +55,24 @@ func (l senderLookup) Domain(key string) (Domain, bool) {
 		return d, ok
 	}
 
-	address, domain := Key(a), "@"+DomainKey(a.Domain)
-	for _, r := range d.SenderRoutes {
-		switch r.Sender {
-		case address:
-			d.NextHop = r.NextHop
-			return d, ok
-		case domain:
-			d.NextHop = r.NextHop // unless the address has a route of its own
+	for _, sender := range []string{Key(a), Key(l.baseOf(a)), "@" + DomainKey(a.Domain)} {
+		if i := slices.IndexFunc(d.SenderRoutes, func(r SenderRoute) bool { return r.Sender == sender }); i >= 0 {
+			d.NextHop = d.SenderRoutes[i].NextHop
+			break
 		}
 	}
 	return d, ok
+}
+
+// baseOf returns a without its detail, unless the whole address has its own
+// mailbox, alias or group.
+func (l senderLookup) baseOf(a mail.Address) mail.Address {
+	m := findListed(l.Lookup, a)
+	if !l.coversSubaddresses || m.isListed() && m.detail == "" {
+		return a
+	}
+	base, _ := m.domain.cutDetail(a)
+	return base
 }
 
 // NextHops returns all the next hops that d's mail can be routed to.

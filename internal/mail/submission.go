@@ -48,6 +48,9 @@ type Envelope struct {
 	// MayFold is set if the message has a line longer than MaxLineLength, and
 	// was submitted by one of our own clients, so that we may change it.
 	MayFold bool `cbor:"10,keyasint,omitempty"`
+	// Author is the From address of submitted mail with the null sender, which
+	// it stands in for when a sender route is chosen. It may be empty.
+	Author string `cbor:"11,keyasint,omitempty" format:"2"`
 }
 
 // MaxLineLength is the longest line that servers have to accept, in bytes and
