@@ -10,6 +10,20 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
+func TestOnlyDomainsThatWeReceiveAreOurs(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{
+		{Name: "gateway.test", Kind: directory.Relay, NextHop: "smtp://127.0.0.1:1"},
+		{Name: "big.test", Kind: directory.Outgoing, NextHop: "smtp://127.0.0.1:1"},
+	}})
+
+	for domain, want := range map[string]bool{"Example.test": true, "gateway.test": true, "big.test": false, "other.test": false} {
+		if got := h.members[0].queue.IsOurDomain(domain); got != want {
+			t.Errorf("%s: got %t, want %t", domain, got, want)
+		}
+	}
+}
+
 func TestEmptyDirectoryDefersMail(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	isReported := func() bool {

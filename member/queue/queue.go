@@ -261,8 +261,7 @@ func (q *Queue) IsOwnAddress(user, sender mail.Address, aliasSources ...string) 
 func (q *Queue) IsOurDomain(domain string) bool {
 	v := q.State.View()
 	defer v.Close()
-	d, isListed := v.Domain(directory.DomainKey(domain))
-	return isListed && d.Name != directory.DefaultRoute
+	return directory.IsInOwnDomain(v, mail.Address{Domain: domain})
 }
 
 // Report commits the results of delivery attempts and waits until this member
