@@ -69,6 +69,8 @@ func describeSyntaxError(data []byte, e *jsontext.SyntacticError) string {
 		return "the text is not valid UTF-8"
 	case jsontext.Value(data[:e.ByteOffset]).IsValid():
 		return "unexpected text after the closing brace"
+	case r == '/' || r == '#':
+		return "invalid JSON; comments are not allowed"
 	}
 	return "invalid JSON; check the commas, quotes and brackets"
 }

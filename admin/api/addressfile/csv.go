@@ -6,8 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
+
+	"mailraft/internal/mail"
 )
 
 // csvColumns maps each column we understand to the lowercase header names that
@@ -26,19 +29,13 @@ var csvColumns = map[string][]string{
 }
 
 // readCSV reads a CSV or TSV file. Rows with members become groups, and the
-// rest become mailboxes. The header row is optional. Without one, the first
-// column must contain the addresses.
+// rest become mailboxes. Rows above the header are ignored. Without a header,
+// the first column must contain the addresses.
 func (r *reader) readCSV(content []byte) {
-	// Skip the #TYPE line that PowerShell writes above the header, but keep its
-	// newline so that line numbers stay correct.
-	if end := bytes.IndexByte(content, '\n'); end >= 0 && bytes.HasPrefix(content, []byte("#TYPE ")) {
-		content = content[end:]
-	}
-
-	c := csv.NewReader(bytes.NewReader(content))
-	c.Comma = detectSeparator(content)
-	c.FieldsPerRecord = -1               // allow rows of different lengths
-	c.TrimLeadingSpace = c.Comma != '\t' // trimming tabs would swallow empty cells
+	// Keep the newlines of the rows above the table, so that line numbers stay correct.
+	start, separator := findTable(content)
+	newlines := bytes.Repeat([]byte("\n"), bytes.Count(content[:start], []byte("\n")))
+	c := newCSVReader(slices.Concat(newlines, content[start:]), separator)
 
 	var columns map[string]int // nil until the first row has been read
 	var header []string        // nil if the file has no header row
@@ -67,7 +64,7 @@ func (r *reader) readCSV(content []byte) {
 				continue
 			}
 			if !strings.Contains(row[0], "@") {
-				r.fail("header row has no %q column", "address")
+				r.fail(`header row has no "address" column; add a row that names the columns, or start each row with its address`)
 				return
 			}
 			columns["address"] = 0
@@ -94,6 +91,11 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 		}
 	}
 
+	// With Options.Domain, a footer such as "Total: 12" would become an address.
+	if text := cells["address"]; !strings.Contains(text, "@") && len(strings.Fields(text)) != 1 {
+		r.fail("the address column has %q instead of an address; correct or delete this row", text)
+		return
+	}
 	address, ok := r.parseAddress(cells["address"])
 	if !ok {
 		return
@@ -189,15 +191,53 @@ func parseHeader(row []string) map[string]int {
 	return columns
 }
 
-// detectSeparator returns whichever of comma, semicolon and tab is most
-// frequent in the first line. Spreadsheets use semicolons in some locales.
-func detectSeparator(content []byte) rune {
-	first, _, _ := bytes.Cut(bytes.TrimLeft(content, "\r\n"), []byte("\n"))
-	best := ','
-	for _, c := range ";\t" {
-		if bytes.Count(first, []byte(string(c))) > bytes.Count(first, []byte(string(best))) {
-			best = c
-		}
+// maxTitleLines is how far into a file findTable looks.
+const maxTitleLines = 100
+
+// fillerLine matches an empty row, Excel's "sep=" line or PowerShell's "#TYPE" line.
+var fillerLine = regexp.MustCompile(`^("?sep=.*|#TYPE .*|[\s,;|"]*)\n$`)
+
+// findTable returns the offset of the table's first row, and its separator.
+//
+// The header is the row with an address column that comes before the addresses.
+// A title such as "Email" looks like one too, so we take the widest. Without a
+// header, we can't tell a title from a mistyped entry, and only skip filler.
+func findTable(content []byte) (start int, separator rune) {
+	isAddress := func(cell string) bool {
+		a, err := mail.ParseAddress(strings.Trim(cell, " <>"))
+		return err == nil && a.Domain != ""
 	}
-	return best
+
+	separator = ','
+	offset, headerWidth := 0, 0
+	for _, line := range bytes.SplitAfterN(content, []byte("\n"), maxTitleLines) {
+		for _, s := range ",;\t|" {
+			row, _ := newCSVReader(content[offset:], s).Read() // readCSV reports the errors that matter
+			_, isHeader := parseHeader(row)["address"]
+			width := len(slices.DeleteFunc(slices.Clone(row), func(cell string) bool { return cell == "" }))
+
+			switch i := slices.IndexFunc(row, isAddress); {
+			case i >= 0 && headerWidth > 0:
+				return start, separator
+			case i == 0 && offset == start:
+				return start, s
+			case i < 0 && isHeader && width > headerWidth:
+				start, separator, headerWidth = offset, s, width
+			}
+		}
+
+		if offset == start && fillerLine.Match(line) {
+			start += len(line)
+		}
+		offset += len(line)
+	}
+	return start, separator
+}
+
+func newCSVReader(content []byte, separator rune) *csv.Reader {
+	c := csv.NewReader(bytes.NewReader(content))
+	c.Comma = separator
+	c.FieldsPerRecord = -1                 // allow rows of different lengths
+	c.TrimLeadingSpace = separator != '\t' // trimming tabs would swallow empty cells
+	return c
 }

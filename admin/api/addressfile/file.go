@@ -22,13 +22,12 @@ package addressfile
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"fmt"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf16"
+	"unicode/utf8"
 
 	"mailraft/admin/api"
 	"mailraft/internal/directory"
@@ -114,7 +113,7 @@ func (p Problem) String() string {
 func Parse(content []byte, o Options) *File {
 	f := &File{objects: map[objectName]object{}}
 	r := reader{File: f, Options: o}
-	content = decodeText(content)
+	content = DecodeText(content)
 
 	switch o.Format {
 	case Recipients:
@@ -136,17 +135,15 @@ func Parse(content []byte, o Options) *File {
 	return f
 }
 
-// decodeText converts content to UTF-8 without a byte order mark. Windows
-// programs add one, and often write UTF-16LE.
-func decodeText(content []byte) []byte {
-	if !bytes.HasPrefix(content, []byte("\xff\xfe")) {
-		return bytes.TrimPrefix(content, []byte("\ufeff"))
-	}
-	var units []uint16
-	for i := 2; i+1 < len(content); i += 2 {
-		units = append(units, binary.LittleEndian.Uint16(content[i:]))
-	}
-	return []byte(string(utf16.Decode(units)))
+// lineEnd matches the line ends of Windows and classic Mac OS, and the CR CR LF
+// of a file that was converted twice.
+var lineEnd = regexp.MustCompile(`\r+\n|\r`)
+
+// DecodeText converts content to UTF-8 with LF line ends. It removes all byte
+// order marks, since files that have been concatenated have several.
+func DecodeText(content []byte) []byte {
+	content = bytes.ReplaceAll(api.ToUTF8(content), []byte("\ufeff"), nil)
+	return lineEnd.ReplaceAll(content, []byte("\n"))
 }
 
 // Line returns the line on which a mailbox or group is first defined, or 0 if
@@ -173,13 +170,13 @@ var (
 // attributes for forwarding and sender restrictions.
 func IsLDIF(name string, content []byte) bool {
 	ext := strings.ToLower(filepath.Ext(name))
-	return ext == ".ldif" || ext == ".ldf" || ldifLine.Match(decodeText(content))
+	return ext == ".ldif" || ext == ".ldf" || ldifLine.Match(DecodeText(content))
 }
 
 // Detect guesses a file's format from its name and content. It returns "" if
 // the format is unclear.
 func Detect(name string, content []byte) string {
-	content = decodeText(content)
+	content = DecodeText(content)
 	base := strings.ToLower(filepath.Base(name))
 	switch ext := filepath.Ext(base); {
 	case ext == ".csv" || ext == ".tsv":
@@ -236,6 +233,11 @@ func (r *reader) unsupported(format string, a ...any) {
 // parseAddress parses text as an address, adding Options.Domain if it doesn't
 // have a domain. On failure, it records a problem and returns false.
 func (r *reader) parseAddress(text string) (string, bool) {
+	if !utf8.ValidString(text) || strings.Contains(text, "\x00") { // the latter suggests UTF-16 without a byte order mark
+		r.fail("%q is not UTF-8 text; save the file as UTF-8", text)
+		return "", false
+	}
+
 	text = strings.TrimSuffix(strings.TrimPrefix(text, "<"), ">")
 	if !strings.Contains(text, "@") {
 		if r.Domain == "" {

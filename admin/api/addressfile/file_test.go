@@ -112,7 +112,10 @@ line 2: b has a display name or comment; list only the addresses
 		{"csv with a colon in an address", Options{Format: CSV}, "mail,aliases\n" + `"""a:b""@x.test",c@x.test`,
 			`2 "a:b"@x.test [c@x.test]` + "\n"},
 		{"tsv with empty cells", Options{Format: CSV}, "mail\taliases\tdatabase\nann@x.test\t\tDB2\n", "2 ann@x.test in DB2 []\n"},
-		{"csv without addresses", Options{Format: CSV}, "name,room\nann,7\n", "line 1: header row has no \"address\" column\n"},
+		{"csv without addresses", Options{Format: CSV}, "name,room\nann,7\n",
+			"line 1: header row has no \"address\" column; add a row that names the columns, or start each row with its address\n"},
+		{"csv with a footer", Options{Format: CSV, Domain: "x.test"}, "mail\nann\nTotal: 1\n",
+			"2 ann@x.test\nline 3: the address column has \"Total: 1\" instead of an address; correct or delete this row\n"},
 		{"empty file", Options{Format: Recipients}, "# nothing\n", "the file contains no addresses\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
