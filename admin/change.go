@@ -58,6 +58,9 @@ func (p *plan) commit() (api.Change, error) {
 	if change.Count == 0 {
 		return change, nil
 	}
+	if err := p.CheckNames(); err != nil {
+		return change, err
+	}
 
 	if p.req.DryRun {
 		results, err := p.trySteps(p.Steps)

@@ -32,6 +32,9 @@ func (s *Server) ApplySettingsFile(ctx context.Context, previous tables.Settings
 	}
 
 	p, err := s.planSettingsFile(ctx, old, next, reason)
+	if err == nil {
+		err = p.CheckNames()
+	}
 	if err != nil {
 		return err
 	}

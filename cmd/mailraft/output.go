@@ -72,7 +72,7 @@ func printList[T any](s *session, route string, q url.Values, l listing[T]) erro
 		return s.download(s.rawOut, route, q, api.TypeLines)
 	case outputID:
 		return api.Each(s.ctx, s.client, route, q, func(item T) error {
-			_, err := fmt.Fprintln(s.rawOut, l.idOf(item))
+			_, err := fmt.Fprintln(mail.EscapingWriter{Writer: s.rawOut}, l.idOf(item))
 			return err
 		})
 	}
@@ -132,7 +132,7 @@ func printDocument(s *session, doc, id any, printText func(screen)) error {
 	case outputJSONLines:
 		err = mail.NewJSONEncoder(s.rawOut).Encode(doc)
 	case outputID:
-		_, err = fmt.Fprintln(s.rawOut, id)
+		_, err = fmt.Fprintln(mail.EscapingWriter{Writer: s.rawOut}, id)
 	default:
 		printText(s.screen)
 	}

@@ -1,12 +1,15 @@
 package main
 
 import (
+	"flag"
 	"slices"
 	"strings"
 	"testing"
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail/ops"
+
+	"github.com/urfave/cli/v2"
 )
 
 // Text from remote hosts must not be able to inject terminal escape sequences.
@@ -18,6 +21,27 @@ func TestTableReplacesControlCharacters(t *testing.T) {
 	w.Flush()
 	if want := "A      B\n?[2Jü  x?31m?gnp.exe?\n1      2\n"; b.String() != want {
 		t.Errorf("%q, want %q", b.String(), want)
+	}
+}
+
+func TestIDsAreEscapedAndCanBeReadBack(t *testing.T) {
+	const address = "a\u202eb\u009b@example.test"
+	var b strings.Builder
+	if err := printDocument(&session{rawOut: &b, output: outputID}, nil, address, nil); err != nil {
+		t.Fatal(err)
+	}
+	if want := `a\u202eb\u009b@example.test` + "\n"; b.String() != want {
+		t.Errorf("got %q, want %q", b.String(), want)
+	}
+
+	flags := flag.NewFlagSet("remove", flag.ContinueOnError)
+	if err := flags.Parse([]string{"-"}); err != nil {
+		t.Fatal(err)
+	}
+	app := &cli.App{Reader: strings.NewReader("\ufeffann@example.test\r" + b.String())}
+	names, err := (&session{Context: cli.NewContext(app, flags, nil)}).readNames(0)
+	if want := []string{"ann@example.test", address}; err != nil || !slices.Equal(names, want) {
+		t.Errorf("got %q, %v, want %q", names, err, want)
 	}
 }
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"io"
 	"net/url"
@@ -11,6 +10,8 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/api/addressfile"
+	"mailraft/internal/mail"
 
 	"github.com/urfave/cli/v2"
 )
@@ -209,23 +210,23 @@ func currentUser() string {
 
 // readNames returns the positional arguments, starting at index skip. An
 // argument of "-" expands to the first word of each line on standard input, so
-// the output of "-o id" can be piped into a command.
+// the output of "-o id" can be piped into a command, along with its escapes.
 func (s *session) readNames(skip int) ([]string, error) {
 	var names []string
 	for _, arg := range s.Args().Slice()[min(skip, s.NArg()):] {
 		if arg != "-" {
-			names = append(names, arg)
+			names = append(names, mail.UnescapeControls(arg))
 			continue
 		}
 
-		lines := bufio.NewScanner(s.App.Reader)
-		for lines.Scan() {
-			if words := strings.Fields(lines.Text()); len(words) > 0 {
-				names = append(names, words[0])
-			}
-		}
-		if err := lines.Err(); err != nil {
+		content, err := io.ReadAll(s.App.Reader)
+		if err != nil {
 			return nil, err
+		}
+		for line := range strings.Lines(string(addressfile.DecodeText(content))) {
+			if words := strings.Fields(line); len(words) > 0 {
+				names = append(names, mail.UnescapeControls(words[0]))
+			}
 		}
 		if len(names) == 0 {
 			return nil, usageError("-: standard input is empty")

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"regexp"
+	"strconv"
 	"unicode"
 )
 
@@ -42,6 +44,18 @@ func (w EscapingWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	return len(p), nil
+}
+
+var escapeSequence = regexp.MustCompile(`\\u[0-9a-f]{4}`)
+
+// UnescapeControls reverses the escapes that an [EscapingWriter] has written.
+func UnescapeControls(s string) string {
+	return escapeSequence.ReplaceAllStringFunc(s, func(escape string) string {
+		if r, _, _, _ := strconv.UnquoteChar(escape, 0); IsControl(r) {
+			return string(r)
+		}
+		return escape
+	})
 }
 
 // NewJSONEncoder returns an encoder whose output is safe to print to a
