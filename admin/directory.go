@@ -192,7 +192,7 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 		})
 	}
 	for g := range c.view.Groups() {
-		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members, Sources: g.Sources})
+		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members, Sources: g.Sources, Mailbox: g.Mailbox})
 	}
 	doc.NextHops = slices.AppendSeq(doc.NextHops, c.view.NextHops())
 

@@ -16,7 +16,10 @@ import (
 // newListedDomain returns a cluster that only accepts mail for the addresses
 // that are listed in x.test.
 func newListedDomain(t *testing.T) (*admintest.Boundary, *api.Client) {
-	b := admintest.New(t)
+	return addListedDomain(t, admintest.New(t))
+}
+
+func addListedDomain(t *testing.T, b *admintest.Boundary) (*admintest.Boundary, *api.Client) {
 	c := newClient(t, b)
 	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Domains: []api.Domain{{Name: "x.test", Kind: api.Accepted, Database: "DB1"}}})
 	return b, c
@@ -116,7 +119,7 @@ func TestImportedMailboxKeepsACopyOfForwardedMail(t *testing.T) {
 	expectMailboxes(t, b, "anna@x.test", "anna@x.test", "bob@x.test")
 }
 
-func TestEndOfAForwardWarnsToReimportTheRecipients(t *testing.T) {
+func TestEndOfAForwardInFormat1WarnsToReimportTheRecipients(t *testing.T) {
 	others := numberedLines("alias%d@x.test bob@x.test", 30)
 	keepCopy := api.AddressGroup{Address: "anna@x.test", Members: []string{"anna@x.test", "bob@x.test"}}
 	for _, tt := range []struct {
@@ -128,11 +131,11 @@ func TestEndOfAForwardWarnsToReimportTheRecipients(t *testing.T) {
 		{"keeps a copy", "/v1/directory", api.DirectoryRequest{Groups: []api.AddressGroup{keepCopy}}, keepCopy.Members},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			b, c := newListedDomain(t)
+			b, c := addListedDomain(t, admintest.NewInFormat(t, 1))
 			importTable(t, c, "virtual", "anna@x.test bob@x.test\n"+others)
 			importTable(t, c, "recipients", threeUsers)
 
-			const warning = "there is no mailbox for anna@x.test; if a user should receive this mail, import recipients again"
+			const warning = "there is no mailbox for anna@x.test; if a user should receive this mail, import the recipient list again"
 			if change := post[api.Change](t, c, tt.path, nil, tt.req); !slices.Contains(change.Warnings, warning) {
 				t.Errorf("got warnings %q", change.Warnings)
 			}

@@ -20,6 +20,11 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	if c.IfVersion != 0 && c.IfVersion != DirectoryVersion(t.Tables, c) {
 		return command.Outdated
 	}
+	if !t.Settings().Boundary.UsesFormat(2) {
+		for i := range c.Groups {
+			c.Groups[i].Mailbox = nil
+		}
+	}
 	if err := checkObjects(t, c); err != nil {
 		return command.Reject(501, "5.5.4", "%v", err)
 	}
@@ -38,6 +43,7 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		}
 	}
 
+	owned := ownedAddresses(t, c)
 	removed := removeObjects(t, c.Remove)
 	for _, d := range c.Domains {
 		d.Database = databaseName(t, d.Database)
@@ -58,12 +64,42 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	for _, g := range c.Groups {
 		t.PutGroup(g)
 	}
+	for _, key := range owned {
+		if !hasOwner(t, key) {
+			t.RecordRemoval(key)
+		}
+	}
 	for _, r := range c.RejectedImports {
 		r.At = t.Now()
 		t.PutRejectedImport(r)
 	}
 
 	return command.Result{Count: len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + removed}
+}
+
+// ownedAddresses returns the keys of the mailboxes that c may remove, including
+// those stored in a group. Format 1 doesn't record removals, so it gets none.
+func ownedAddresses(t *tables.Tx, c command.Directory) (keys []string) {
+	if !t.Settings().Boundary.UsesFormat(2) {
+		return nil
+	}
+	for _, n := range c.Remove {
+		keys = append(keys, directory.AddressKey(n.Name))
+	}
+	for _, g := range c.Groups {
+		keys = append(keys, g.Key())
+	}
+	return slices.DeleteFunc(keys, func(key string) bool { return !hasOwner(t, key) })
+}
+
+// hasOwner reports whether key is the main address of a mailbox, even if a group
+// has replaced it for the time being.
+func hasOwner(t *tables.Tx, key string) bool {
+	if m, ok := t.Mailbox(key); ok {
+		return m.Key() == key
+	}
+	g, _ := t.Group(key, directory.CurrentVersion)
+	return g.Mailbox != nil
 }
 
 // DirectoryVersion returns the current value for c.IfVersion.

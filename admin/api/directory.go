@@ -136,6 +136,7 @@ type DocumentGroup struct {
 	Address string   `json:"address"`
 	Members []string `json:"members"`
 	Sources []string `json:"sources,omitempty"` // in an export, the address lists that supplied the group and can remove it
+	Mailbox *Mailbox `json:"mailbox,omitempty"` // in an export, the mailbox to restore when the group stops forwarding its mail
 }
 
 // ExportedDocument is the response to GET /v1/directory.

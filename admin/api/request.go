@@ -116,8 +116,8 @@ type RequestCounts struct {
 	Last     mail.Time   `json:"last_delivery,omitzero"`
 	ServedBy []ServedBy  `json:"served_by,omitempty"`
 	Skipped  []SkipCount `json:"skipped,omitempty"` // matching deliveries that were skipped
-	// the first few addresses that were skipped because they're now aliases;
-	// their former owners may be missing mail
+	// the first few addresses that were skipped because they're now aliases
+	// or have been reused; their former owners may be missing mail
 	Aliases []RequestAlias `json:"aliases,omitempty"`
 	Gaps    []RequestGap   `json:"gaps,omitempty"` // periods for which the Safety Net is missing deliveries
 }
@@ -150,6 +150,7 @@ const (
 	SkipRemoved     SkipReason = "removed"
 	SkipExternal    SkipReason = "external"
 	SkipAlias       SkipReason = "alias"
+	SkipReused      SkipReason = "reused"
 )
 
 // ServedBy counts the recipients whose mail one member resubmits.
@@ -168,16 +169,18 @@ type ServedBy struct {
 //   - "removed": the mailbox has been removed.
 //   - "external": the address now resolves to an external recipient.
 //   - "alias": the address is now an alias or group.
+//   - "reused": the mailbox was removed and added again, and may have a new owner.
 type SkipCount struct {
 	Reason SkipReason `json:"reason"`
 	Count  int        `json:"count"`
 }
 
-// RequestAlias describes an address whose mail was skipped because it's now an alias.
+// RequestAlias describes an address whose mail was skipped because it's now an
+// alias or has been reused.
 type RequestAlias = tables.RequestAlias
 
 // AliasResubmitCommand returns a shell command that resubmits the mail that was
-// skipped because a.Address is now an alias. The administrator has to replace
+// skipped for a.Address. The administrator has to replace
 // NEW_ADDRESS with the current address of the user who originally received the
 // mail. The times are truncated to whole seconds and the end is exclusive, so
 // it adds a second to include a.Last.

@@ -45,7 +45,7 @@ func (d *draft) putAddresses(doc api.Document) {
 		}
 	}
 	for _, g := range doc.Groups {
-		d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members, Sources: g.Sources})
+		d.putGroup(api.AddressGroup{Address: g.Address, Members: g.Members, Sources: g.Sources, Mailbox: g.Mailbox})
 	}
 	d.removeAddresses(d.opts.Remove.Objects)
 }
@@ -55,7 +55,7 @@ func (d *draft) putAddresses(doc api.Document) {
 // instead.
 func (d *draft) putMailbox(x api.Mailbox) {
 	old, ok := existingMailbox(d.view, x.Address)
-	origin := old
+	origin, _ := knownMailbox(d.view, x.Address)
 	if x.Sources != nil { // recorded by an export
 		origin = x
 	}
@@ -95,6 +95,8 @@ func (d *draft) putGroup(x api.AddressGroup) {
 	old, ok := d.view.Group(x.Key(), directory.CurrentVersion)
 	if ok {
 		x.Sources = old.Sources
+	} else {
+		d.hiddenChanges[x.Key()] = x.Mailbox // recorded by an export
 	}
 	if d.writeGroup(old, ok, x) {
 		d.warnImported(old.Sources, ops.Group, x.Address)
@@ -104,6 +106,10 @@ func (d *draft) putGroup(x api.AddressGroup) {
 // writeGroup is like writeMailbox, but for a group, which doesn't belong to a database.
 func (d *draft) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
 	next.Version = 0 // assigned by the state machine
+	if next.Mailbox = d.hiddenMailbox(next.Key()); next.IncludesSelf() {
+		next.Mailbox = nil // planHiddenMailboxes restores it
+	}
+
 	c := addressChange{
 		key:      next.Key(),
 		after:    []string{next.Key()},
@@ -129,8 +135,12 @@ func (d *draft) writeGroup(old api.AddressGroup, exists bool, next api.AddressGr
 }
 
 func (d *draft) removeMailbox(name string) {
-	x, ok := existingMailbox(d.view, name)
-	d.removeObject(ops.Mailbox, name, ok, formatMailbox(x), x.Keys())
+	x, ok := knownMailbox(d.view, name)
+	if d.hiddenMailbox(x.Key()) != nil {
+		d.hiddenChanges[x.Key()] = nil
+	} else {
+		d.removeObject(ops.Mailbox, name, ok, formatMailbox(x), x.Keys())
+	}
 	d.warnImported(x.SourceNames(), ops.Mailbox, name)
 }
 
@@ -302,6 +312,10 @@ func (d *draft) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	}
 	if old, ok := existingMailbox(d.view, m.Address); ok {
 		m.Database = old.Database
+		return m, true
+	}
+	if hidden := d.hiddenMailbox(m.Key()); hidden != nil {
+		m.Database = hidden.Database
 		return m, true
 	}
 	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.view.Tables, d.domainChanges), m.Address); err != nil {

@@ -3,7 +3,6 @@ package directory
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -44,6 +43,7 @@ func (d *draft) importAddresses(doc api.Document, source string) {
 	docObjects := objectKeys(doc)
 	docAddresses := usedAddresses(doc)
 
+	d.dropHiddenImports(source, docObjects)
 	for _, m := range doc.Mailboxes {
 		x := api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
 		d.importMailbox(x, source, docAddresses)
@@ -77,45 +77,6 @@ func (d *draft) importAddresses(doc api.Document, source string) {
 			d.writeGroup(g, true /* exists */, x)
 		} else {
 			d.removeObject(ops.Group, g.Address, true /* exists */, formatGroup(g), []string{g.Key()})
-		}
-	}
-}
-
-// warnAboutEndedForwards warns about groups that the plan removes, or that start
-// to keep a copy, if no mailbox is there to receive the mail. importMailbox may
-// have skipped that mailbox because of the group. It doesn't record that, so we
-// name the other lists that have mailboxes in the same domain.
-func (d *draft) warnAboutEndedForwards() {
-	after := d.newPlannedDirectory()
-	ended := map[string][]string{} // domain key -> addresses
-	for key, next := range after.groups {
-		old, existed := d.view.Group(key, directory.CurrentVersion)
-		_, hasMailbox := after.Mailbox(key)
-		wasForward := existed && !old.IncludesSelf() && !old.IsCatchAll()
-		needsMailbox := next == nil || next.IncludesSelf()
-		if domain := d.domainOf(key); wasForward && needsMailbox && !hasMailbox && domain.RejectsUnlisted() {
-			ended[domain.Key()] = append(ended[domain.Key()], key)
-		}
-	}
-	if len(ended) == 0 {
-		return
-	}
-
-	lists := map[string][]string{} // domain key -> other sources with mailboxes there
-	for m := range view.Mailboxes(d.view) {
-		domain := directory.DomainKey(m.Address[strings.LastIndexByte(m.Address, '@')+1:])
-		for _, name := range m.SourceNames() {
-			if name != d.opts.Source.Name && !slices.Contains(lists[domain], name) {
-				lists[domain] = append(lists[domain], name)
-			}
-		}
-	}
-
-	for _, domain := range slices.Sorted(maps.Keys(ended)) {
-		if len(lists[domain]) > 0 {
-			slices.Sort(ended[domain])
-			d.Warnf("there is no mailbox for %s; if a user should receive this mail, import %s again",
-				mail.Truncate(strings.Join(ended[domain], ", "), maxNameListBytes), strings.Join(lists[domain], ", "))
 		}
 	}
 }
@@ -209,7 +170,7 @@ func CountImported(v *tables.View, source string) (n int) {
 
 // importMailbox plans to add or update a mailbox on behalf of source.
 func (d *draft) importMailbox(mailbox api.Mailbox, source string, docAddresses map[string]bool) {
-	old, exists := existingMailbox(d.view, mailbox.Address)
+	old, exists := knownMailbox(d.view, mailbox.Address)
 
 	// A nil alias list tells MergeImport to keep the aliases that this source
 	// added earlier. If the document now uses any of them elsewhere, list the
@@ -218,15 +179,6 @@ func (d *draft) importMailbox(mailbox api.Mailbox, source string, docAddresses m
 	ours := old.AliasesFrom(source)
 	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
 		mailbox.Aliases = slices.DeleteFunc(slices.Clone(ours), isUsed)
-	}
-
-	// A plain recipient list names every valid address without saying what kind
-	// it is. If someone else has already made this one an alias or group, don't
-	// turn it into a mailbox. The exception is a group that includes itself,
-	// which needs the mailbox in order to keep a copy.
-	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
-	if !exists && isBareAddress && d.isOthersAliasOrGroup(mailbox.Key(), source) {
-		return
 	}
 
 	// Sources that spell an address differently would take turns rewriting it.
@@ -243,9 +195,24 @@ func (d *draft) importMailbox(mailbox api.Mailbox, source string, docAddresses m
 		d.requireForceToOverwrite(ops.Mailbox, mailbox.Address, otherImports, "database "+old.Database)
 	}
 
-	if x, ok := d.completeMailbox(mailbox); ok {
-		d.writeMailbox(old, exists, x.MergeImport(old, exists, source))
+	next, ok := d.completeMailbox(mailbox)
+	if !ok {
+		return
 	}
+	next = next.MergeImport(old, exists, source)
+
+	// A plain recipient list names every valid address without saying what kind
+	// it is. If someone else has already made this one an alias or group, don't
+	// turn it into a mailbox. The exception is a group that includes itself,
+	// which needs the mailbox in order to keep a copy.
+	stored, isStored := existingMailbox(d.view, mailbox.Address)
+	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
+	staysHidden := exists && len(next.Aliases) == 0
+	if !isStored && (isBareAddress || staysHidden) && d.isOthersAliasOrGroup(mailbox.Key(), source) {
+		d.hiddenChanges[mailbox.Key()] = &next // only a group can store it
+		return
+	}
+	d.writeMailbox(stored, isStored, next)
 }
 
 // importGroup plans to add or update a group on behalf of source. If an
@@ -285,7 +252,7 @@ func (d *draft) importGroup(group api.AddressGroup, source string, docAddresses 
 
 // makeRoomForForward reports whether group can be imported from source. It can't
 // if it would divert all mail from a mailbox that someone else added, unless the
-// import is forced, which removes that mailbox. One user's forwarding must not
+// import is forced, which hides that mailbox. One user's forwarding must not
 // keep the rest of the list from being imported, so we skip the group instead
 // of failing.
 func (d *draft) makeRoomForForward(group api.AddressGroup, source string) bool {
@@ -302,6 +269,7 @@ func (d *draft) makeRoomForForward(group api.AddressGroup, source string) bool {
 	// only a later import can remove it.
 	case d.opts.Force && !slices.Contains(m.SourceNames(), source):
 		d.removeObject(ops.Mailbox, m.Address, true /* exists */, formatMailbox(m), m.Keys())
+		d.hiddenChanges[m.Key()] = &m
 		d.Warnf("mailbox %s is replaced by forwarding, and will receive no more mail", m.Address)
 		return true
 	}

@@ -154,7 +154,7 @@ func shouldRemoveUndeclared(v *tables.View, n api.ObjectName) bool {
 		_, exists := v.StoredDomain(n.Name)
 		return exists
 	case ops.Mailbox:
-		m, exists := existingMailbox(v, n.Name)
+		m, exists := knownMailbox(v, n.Name)
 		return exists && m.IsManual()
 	case ops.Group:
 		g, exists := v.Group(n.Name, directory.CurrentVersion)

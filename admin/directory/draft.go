@@ -48,6 +48,9 @@ type draft struct {
 	status         int                 // api.Problem.Status of the first problem
 	needsForce     []api.ObjectProblem // recorded by requireForce
 
+	hiddenChanges map[string]*api.Mailbox // by key, with nil for a removal; see forwarding.go
+	restoredKeys  []string                // keys of the groups that are removed in favor of their hidden mailboxes
+
 	// The remaining fields are only used for address lists.
 	newlyRestrictedDomains []string        // keys of the relay domains that this import restricts to listed recipients
 	listedKeys             map[string]bool // keys of the addresses in the list, including skipped ones
@@ -56,7 +59,7 @@ type draft struct {
 
 func newDraft(c Cluster, opts Options) *draft {
 	check := &verifyCheck{view: c.View, verifier: c.Verifier, databases: map[string]tables.Database{}}
-	return &draft{view: c.View, opts: opts, verifyCheck: check}
+	return &draft{view: c.View, opts: opts, verifyCheck: check, hiddenChanges: map[string]*api.Mailbox{}}
 }
 
 func (d *draft) fail(kind ops.Object, name string, problem *api.Problem) {
@@ -199,7 +202,6 @@ func (d *draft) finishPlan() error {
 	}
 
 	d.Warn(d.verifyCheck.warnings...)
-	d.warnAboutEndedForwards()
 	for _, u := range d.needsForce {
 		d.Warn(u.Text)
 	}

@@ -57,7 +57,11 @@ func formatMailbox(m api.Mailbox) string {
 
 func formatGroup(g api.AddressGroup) string {
 	members := english.Plural(len(g.Members), "member", "" /* plural */) + ": " + strings.Join(g.Members, ",")
-	return members + phrase.Prefix(" source=", strings.Join(g.Sources, ","))
+	s := members + phrase.Prefix(" source=", strings.Join(g.Sources, ","))
+	if g.Mailbox != nil {
+		s += " mailbox=(" + formatMailbox(*g.Mailbox) + ")"
+	}
+	return s
 }
 
 // formatDatabaseSettings describes d's settings for the list of changes in a plan.

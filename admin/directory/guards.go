@@ -44,24 +44,27 @@ const (
 // guardImport requires "force" if the import removes or moves too many
 // addresses. It must run after checkAddresses, which sets d.removedKeys.
 func (d *draft) guardImport(after *plannedDirectory) {
-	d.guardSkipped()
+	// A recipient list may name every alias, so an empty alias table would turn
+	// them all into mailboxes. That does as much harm as removing them.
+	removed := slices.Concat(d.removedKeys, d.restoredKeys)
+	d.guardSkipped(removed)
 
 	// First compare the removals with the number of addresses that this import
 	// manages. That catches an empty file even if most of the directory came
 	// from other sources. An address list gets no allowance for routine
 	// changes, because we may have read it while it was still being written.
-	if n := len(d.removedKeys); n > 0 {
+	if n := len(removed); n > 0 {
 		own, origin := d.countOwnAddresses()
 		isList := d.opts.Source.Name != ""
 		if isLargeShare(n, own) && (isList || !isRoutine(n, own)) {
-			d.requireForceForMassChange("removes", d.removedKeys, own, origin)
+			d.requireForceForMassChange("removes", removed, own, origin)
 			return
 		}
 	}
 
 	// Then compare the removals and moves together with the whole directory.
 	known := d.knownAddresses(after)
-	affected := slices.Concat(d.removedKeys, d.movedAddresses(known, after))
+	affected := slices.Concat(removed, d.movedAddresses(known, after))
 	slices.Sort(affected)
 	affected = slices.Compact(affected)
 	if isLargeShare(len(affected), len(known)) && !isRoutine(len(affected), len(known)) {
@@ -187,8 +190,8 @@ func (d *draft) knownAddresses(after *plannedDirectory) []string {
 // That happens when its entry is skipped, for example because the user has set
 // up forwarding that we can't import. Keeping the old entry instead would
 // silently ignore the forwarding, or leave a newly restricted group open.
-func (d *draft) guardSkipped() {
-	keys := slices.DeleteFunc(slices.Clone(d.removedKeys), func(key string) bool { return !d.listedKeys[key] })
+func (d *draft) guardSkipped(removed []string) {
+	keys := slices.DeleteFunc(slices.Clone(removed), func(key string) bool { return !d.listedKeys[key] })
 	if len(keys) == 0 {
 		return
 	}

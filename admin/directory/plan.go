@@ -132,6 +132,7 @@ func Plan(c Cluster, doc api.Document, opts Options) (Result, error) {
 	} else {
 		d.importList(doc, opts.Source)
 	}
+	d.planHiddenMailboxes()
 	if err := d.finishPlan(); err != nil {
 		return Result{}, err
 	}

@@ -163,6 +163,7 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		{Reason: api.SkipRemoved, Count: r.Counts.Removed},
 		{Reason: api.SkipExternal, Count: r.Counts.External},
 		{Reason: api.SkipAlias, Count: r.Counts.Aliased},
+		{Reason: api.SkipReused, Count: r.Counts.Reused},
 	} {
 		if l.Count > 0 {
 			c.Skipped = append(c.Skipped, l)

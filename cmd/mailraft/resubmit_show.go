@@ -252,7 +252,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		t.Flush()
 	}
 
-	// These addresses were skipped because they've since become aliases.
+	// These addresses were skipped because they're now aliases or were reused.
 	// Suggest a command that sends the mail to each former owner's new address.
 	for _, a := range c.Aliases {
 		w.printf("to send this mail to its owner: %s\n", api.AliasResubmitCommand(a))
@@ -277,6 +277,7 @@ var skipReasonTexts = map[api.SkipReason]string{
 	api.SkipRemoved:     "the mailbox no longer exists",
 	api.SkipExternal:    "the recipient is not a mailbox in this cluster",
 	api.SkipAlias:       "the address is now an alias and may belong to someone else",
+	api.SkipReused:      "the mailbox was removed and added again, and may belong to someone else",
 }
 
 func printPlan(w screen, p *api.Plan) {

@@ -35,26 +35,27 @@ func countChoice(r *tables.Request, c choice) {
 }
 
 // countSkipped adds c's skipped deliveries to r's counts. It also lists up to
-// tables.MaxNamed skipped aliases in r.Aliases, so that the administrator can
-// resubmit their mail with a separate request.
+// tables.MaxNamed aliases and reused addresses in r.Aliases, so that the
+// administrator can resubmit their mail with a separate request.
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
-	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased
+	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased + c.reused
 	n.AlreadySent += c.alreadySent
 	n.InProgress += c.underway // the part of AlreadySent that another request is still sending
 	n.Moved += c.moved
 	n.Removed += c.removed
 	n.External += c.external // external addresses aren't included in Matched
 	n.Aliased += c.aliased
+	n.Reused += c.reused
 
-	for _, rc := range c.aliasedRecipients {
-		i := slices.IndexFunc(r.Aliases, func(a tables.RequestAlias) bool { return a.Address == rc.Address })
+	for _, skipped := range c.aliases {
+		i := slices.IndexFunc(r.Aliases, func(a tables.RequestAlias) bool { return a.Address == skipped.Address })
 		switch {
 		case i >= 0:
 			a := &r.Aliases[i]
-			a.First, a.Last = min(a.First, rc.Done), max(a.Last, rc.Done)
+			a.First, a.Last = min(a.First, skipped.First), max(a.Last, skipped.Last)
 		case len(r.Aliases) < tables.MaxNamed:
-			r.Aliases = append(r.Aliases, tables.RequestAlias{Address: rc.Address, First: rc.Done, Last: rc.Done})
+			r.Aliases = append(r.Aliases, skipped)
 		}
 	}
 }

@@ -118,8 +118,9 @@ type choice struct {
 	removed     int // the mailbox was removed
 	external    int // the address is now external
 	aliased     int // the address is now an alias
+	reused      int // the mailbox was removed and added again
 
-	aliasedRecipients []*tables.Recipient // recipients counted in aliased that may be missing the message
+	aliases []tables.RequestAlias // deliveries counted in aliased or reused whose owners may be missing the message
 }
 
 func (c *choice) sends() bool { return len(c.recipients) > 0 || len(c.groups) > 0 }
@@ -172,7 +173,7 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	switch {
 	case d.request.ResubmitTo != "":
 		d.selectResubmitTo(&c)
-	case m.WasRedirected:
+	case m.WasRedirected, d.resolveAgain && d.hasReusedAddress(&c):
 		d.selectSameRecipients(&c)
 	case c.source.mustWait() && d.resolveAgain:
 		// The recipients depend on whether a Shadow Safety Net ends up sending
@@ -359,10 +360,10 @@ func (d *decider) likelyContentProvider(m *tables.Message) mail.MemberID {
 }
 
 // selectSameRecipients addresses the new message to the previous recipients. It
-// skips removed mailboxes, addresses that have become aliases, and recipients
-// covered by an earlier resubmission. It also skips mailboxes that have moved
-// to another database, unless the request asks for specific recipients or for
-// unrestored mail, and doesn't name a database.
+// skips removed mailboxes, addresses that have become aliases or been reused, and
+// recipients covered by an earlier resubmission. It also skips mailboxes that
+// have moved to another database, unless the request asks for specific
+// recipients or for unrestored mail, and doesn't name a database.
 func (d *decider) selectSameRecipients(c *choice) {
 	followsMailbox := (len(d.request.Recipients) > 0 || d.unrestoredBy != nil) && d.request.Database == ""
 
@@ -374,16 +375,14 @@ func (d *decider) selectSameRecipients(c *choice) {
 			// The alias may point to a different person, and delivering to the
 			// old address would make the server create an ownerless mailbox.
 			c.aliased++
-			// Only warn about the address if the activated copy may not have
-			// the message. Unlike isExempt, isReplicated allows no safety
-			// margin, so this request never relies on it to skip a delivery.
-			if !d.isReplicated(rc) {
-				c.aliasedRecipients = append(c.aliasedRecipients, rc)
-			}
+			d.reportSkipped(c, rc, false /* isReused */)
 		case !ok:
 			c.removed++
 		case !tables.SameName(database, rc.Database) && !followsMailbox:
 			c.moved++
+		case d.IsReused(c.message, rc.Address, rc.IsSubaddress):
+			c.reused++
+			d.reportSkipped(c, rc, true /* isReused */)
 		// Either an earlier resubmission covers this mailbox, or this request
 		// has already resolved its envelope address again in
 		// selectFromEnvelope.
@@ -407,6 +406,23 @@ func (d *decider) selectSameRecipients(c *choice) {
 			}, d.now)
 		}
 	}
+}
+
+// reportSkipped lists rc in c.aliases if the activated copy may not have the
+// message. Unlike isExempt, isReplicated allows no safety margin, so it only
+// suppresses the warning, and never causes a delivery to be skipped.
+func (d *decider) reportSkipped(c *choice, rc *tables.Recipient, isReused bool) {
+	if !d.isReplicated(rc) {
+		c.aliases = append(c.aliases, tables.RequestAlias{Address: rc.Address, First: rc.Done, Last: rc.Done, IsReused: isReused})
+	}
+}
+
+// hasReusedAddress reports whether any matched delivery's address may have a new owner.
+func (d *decider) hasReusedAddress(c *choice) bool {
+	return slices.ContainsFunc(c.matchedIndexes, func(i int) bool {
+		rc := &c.message.Recipients[i]
+		return d.IsReused(c.message, rc.Address, rc.IsSubaddress)
+	})
 }
 
 // currentDatabase returns the database where rc's mail now belongs, or false if
@@ -472,8 +488,8 @@ func (d *decider) selectFromEnvelope(c *choice) {
 			c.external++
 		}
 		// Keep only the mailboxes that match the request's database and
-		// recipient filters.
-		if d.request.SelectsResolved(d.Tables, x) && !d.hasPriorSend(c, x.Address) {
+		// recipient filters, and that can't have a new owner.
+		if d.request.SelectsResolved(d.Tables, x) && !d.hasPriorSend(c, x.Address) && !d.IsReused(c.message, x.Address, x.IsSubaddress) {
 			rc := resubmissionTo(x)
 			rc.IsReplicated = !mayBeMissing
 			c.addRecipient(rc, d.now)

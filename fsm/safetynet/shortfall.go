@@ -30,8 +30,8 @@ type Shortfall struct {
 	Unsent int // deliveries that a stalled or ended request hasn't resubmitted
 	Queued int // resubmissions still queued after overdueAfter
 	// Gaps lists the periods whose mail was no longer available. Aliases lists
-	// the addresses that were skipped because they've become aliases, and so
-	// may now lead to someone else.
+	// the addresses that were skipped because they've become aliases or been
+	// reused, and so may now lead to someone else.
 	Gaps    []tables.RequestGap
 	Aliases []tables.RequestAlias
 

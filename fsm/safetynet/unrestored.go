@@ -18,8 +18,8 @@ import (
 //   - resubmitted the message, but the delivery failed (Recipient.Unrestored),
 //   - ended with mail still unsent, starting at Request.UnsentFrom, for example
 //     because it was canceled or no member had the content, or
-//   - skipped the recipient because its address has become an alias, which may
-//     lead to someone else.
+//   - skipped the recipient because its address has become an alias or been
+//     reused, and so may lead to someone else.
 //
 // The status warning about missing mail, the retention of that mail and
 // "resubmit add --unrestored" all use isMissing, so they can't disagree.
@@ -35,7 +35,7 @@ const maxUnrestoredRetention = 30 * params.Day
 // as a directory.Lookup.
 type activation struct {
 	*decider
-	skippedAliases bool // the request skipped addresses that have become aliases
+	skippedAliases bool // the request skipped aliases or reused addresses
 
 	// wasResubmitted caches its results for one originally accepted message, so
 	// that a large row isn't decoded once per recipient.
@@ -76,10 +76,10 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 	// while the request is open, unless ComputeShortfall has set it in its own
 	// copy.
 	isUnsent := r.UnsentFrom != 0 && rc.Done >= r.UnsentFrom
-	// The request skips aliases, so their mail can be missing even if the scan
-	// got past it.
+	// The request skips aliases and reused addresses, so their mail can be
+	// missing even if the scan got past it.
 	lookup := directory.ForResolved(a, rc.IsSubaddress)
-	if directory.IsAlias(lookup, rc.Address) {
+	if directory.IsAlias(lookup, rc.Address) || a.IsReused(m, rc.Address, rc.IsSubaddress) {
 		return (isUnsent || a.skippedAliases) && !a.wasResubmitted(m, rc)
 	}
 	// Unsent mail doesn't count if the mailbox has since been removed or moved
@@ -173,10 +173,12 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 func clearUnsent(t *tables.Tx, r *tables.Request) {
 	// r proves nothing if it's a shadow request, which only keeps counts, or if
 	// it may have left out some mail. It may have had a filter or an exemption,
-	// selected only bounced mail (Bounced), or skipped an alias or a recipient
-	// that another request was still sending to (InProgress).
+	// selected only bounced mail (Bounced), or skipped an alias, a reused
+	// address or a recipient that another request was still sending to (InProgress).
 	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Bounced || r.ResubmitTo != ""
-	hasSkipped := func(part tables.Request) bool { return part.Counts.InProgress+part.Counts.Aliased > 0 }
+	hasSkipped := func(part tables.Request) bool {
+		return part.Counts.InProgress+part.Counts.Aliased+part.Counts.Reused > 0
+	}
 	if r.Parent != 0 || r.Exemption != nil || isFiltered || slices.ContainsFunc(withChildren(t.Tables, *r), hasSkipped) {
 		return
 	}

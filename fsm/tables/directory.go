@@ -29,6 +29,7 @@ const (
 	dirNextHop      = 'n' // address
 	dirRejection    = 'r' // name of the source whose import was rejected
 	dirSettingsFile = 's' // nothing; see SettingsFile
+	dirRemoval      = 'x' // hash of a mailbox's address; see RecordRemoval
 )
 
 // directoryKey returns the key prefix for a section of the directory.

@@ -173,6 +173,9 @@ type Group struct {
 	// Sources lists the imports that contain the group. It is empty if an
 	// administrator created the group.
 	Sources []string `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
+	// Mailbox is the entry of the user whose mail the group forwards, if any. It
+	// has no effect until it's restored, when the forwarding ends.
+	Mailbox *Mailbox `cbor:"5,keyasint,omitempty" json:"mailbox,omitempty" format:"2"`
 }
 
 // Key returns d's normalized name, under which the directory stores it.
@@ -274,6 +277,9 @@ func (g Group) Validate() error {
 	}
 	if len(g.Members) == 0 {
 		return errors.New("members: a group must have at least one member")
+	}
+	if m := g.Mailbox; m != nil && (m.Key() != g.Key() || len(m.Aliases) > 0) {
+		return errors.New("mailbox: must have the group's address and no aliases")
 	}
 	for i, m := range g.Members {
 		if err := checkAddress("members["+strconv.Itoa(i)+"]", m); err != nil {
