@@ -148,6 +148,19 @@ func TestSettingsFileCanDropAnOutgoingDomainWithQueuedMail(t *testing.T) {
 	s.mustApply(func(*api.Document) {})
 }
 
+func TestAliasDomainOfSomeoneElsesDomainWarns(t *testing.T) {
+	s := newDeclaredSite(t)
+	s.storeDomain(farDomain(api.Outgoing, providerHop))
+	for target, want := range map[string]bool{"*@far.test": true, "*@unlisted.test": true, "*@open.test": false, "ann@far.test": false} {
+		req := api.DirectoryRequest{DryRun: true, Groups: []api.AddressGroup{{Address: "*@site.test", Members: []string{target}}}}
+		var change api.Change
+		err := s.client.Post(t.Context(), "/v1/directory", nil, req, &change)
+		if got := strings.Contains(strings.Join(change.Warnings, ""), "in your name"); got != want || err != nil {
+			t.Errorf("%s: got %q, %v", target, change.Warnings, err)
+		}
+	}
+}
+
 func TestDomainKindsInFormat1(t *testing.T) {
 	b := admintest.NewInFormat(t, 1)
 	s := declaredSite{Boundary: b, t: t, client: newClient(t, b)}

@@ -130,6 +130,9 @@ func (d *draft) writeGroup(old api.AddressGroup, exists bool, next api.AddressGr
 		d.Warnf("catch-all %s will not receive mail while its domain uses --any-mailbox or --verify, "+
 			"because the directory cannot tell which addresses exist", next.Address)
 	}
+	if planning.IsChange(c.item) {
+		d.warnAboutForeignAliasDomain(next)
+	}
 
 	return planning.IsChange(c.item)
 }

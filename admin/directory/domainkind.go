@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/internal/directory"
@@ -65,6 +66,20 @@ func (d *draft) guardOutlets(doc api.Document) {
 		default: // an earlier choice couldn't be stored
 			d.requireForce(ops.Domain, next.Name, "%s; that's only safe if you receive mail for this domain", risk)
 		}
+	}
+}
+
+// warnAboutForeignAliasDomain warns if g forwards every address in its domain to
+// someone else's. That's deliberate, but has an effect that's easy to overlook.
+func (d *draft) warnAboutForeignAliasDomain(g api.AddressGroup) {
+	if !strings.HasPrefix(g.Key(), directory.Wildcard+"@") || g.IsCatchAll() {
+		return
+	}
+
+	target, route := d.domainOf(g.Members[0]), d.domainOf("@"+directory.DefaultRoute)
+	if target.Kind == api.Outgoing || target.Name == "" && route.IsRelayed() {
+		d.Warnf("alias domain %s lets anyone send mail to %s in your name; to prevent that, forward each address separately",
+			g.Address, g.Members[0])
 	}
 }
 
