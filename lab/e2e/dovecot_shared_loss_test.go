@@ -45,6 +45,10 @@ func TestDovecotSyncOnlyExemptsFoldersThatOthersMayExpunge(t *testing.T) {
 			d.mustSetUp() // adds its rules to that file
 		}
 	}
+	dryRun := a.run(exe, "dovecot", "setup", "--dovecot-config", a.config(), "--dry-run")
+	if !strings.Contains(dryRun, "expunge mail (user=bob in ") {
+		t.Errorf("setup doesn't mention Bob's global right:\n%s", dryRun)
+	}
 
 	folders := []struct {
 		name     string

@@ -34,6 +34,7 @@ type pluginAdditions struct {
 	// gap in the numbering and activate later ones.
 	EndOfRules      string
 	IndexExclusions []string // names of two unused fts_autoindex_exclude settings for the hidden folders, or empty
+	Capabilities    string   // new value of imap_capability, or empty to keep the site's
 }
 
 // quotaRule names the settings, such as "quota_rule2", that exempt Expunged and
@@ -52,9 +53,10 @@ func (a *configAdditions) adaptPlugins(ctx context.Context) error {
 	a.exemptFromIndexing()
 	a.moveWelcomeToHook()
 	a.warnAboutVirtualFolders()
-	a.warnAboutQResync()
+	a.hideQResync(ctx)
 	a.warnAboutFilesystemQuota()
 	a.warnAboutUnreplicatedACLs()
+	a.warnAboutGlobalExpungers()
 	return errors.Join(a.checkConditionalPlugins(), a.exemptFromQuota(), a.exemptFromImapsieve(),
 		a.checkFolderKeys(), a.checkPluginFields(ctx))
 }
@@ -186,30 +188,10 @@ func (a *configAdditions) moveWelcomeToHook() {
 // folders, where doveadm could otherwise add deleted mail to their indexes.
 func (a *configAdditions) warnAboutVirtualFolders() {
 	for _, n := range a.otherNamespaces {
-		if n.kind != virtual {
-			continue
+		if n.kind == virtual {
+			a.addNote(`%s has virtual folders. Add the line "-%s" to each dovecot-virtual file that selects folders with a wildcard.`,
+				n.section, a.Expunged)
 		}
-
-		a.addNote(`%s has virtual folders. Add the line "-%s" to each dovecot-virtual file that selects folders with a wildcard.`,
-			n.section, a.Expunged)
-		if a.isPair() {
-			a.addNote("If you cloned the second server or copied mail to it, delete its virtual folder indexes. "+
-				`Otherwise users can delete the wrong message in %s after a switchover. See "Virtual folders" in docs/install/plugins.md.`, n.prefix)
-		}
-	}
-}
-
-// warnAboutQResync asks the admin of a Dovecot 2.3 pair to disable the QRESYNC
-// extension (RFC 7162). We can't do it for them, because that version can't
-// remove a single capability. We'd have to hardcode the complete list, which
-// would hide any capabilities added later by plugins or updates.
-func (a *configAdditions) warnAboutQResync() {
-	list := a.site.getFor("imap", "imap_capability")
-	// An empty list means Dovecot's defaults, which include QRESYNC, and a
-	// leading "+" adds to them.
-	isAdvertised := list == "" || strings.HasPrefix(list, "+") || hasWord(list, "QRESYNC")
-	if a.isPair() && a.Version == "2.3" && isAdvertised {
-		a.addNote(`Mail clients that use QRESYNC can show stale messages after a failover. See "Disable QRESYNC" in docs/install/clients.md.`)
 	}
 }
 

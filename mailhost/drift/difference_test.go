@@ -136,7 +136,8 @@ func TestHostSpecificSettingsAreIgnored(t *testing.T) {
 		main: "proxy_interfaces = 203.0.113.7\nrelay_domains = b.example a.example\nmynetworks = OWNIP, 127.0.0.0/8\n" +
 			"smtpd_helo_restrictions = permit_mynetworks,\n  reject_invalid_helo_hostname\nsmtp_helo_name = SELF.example.org\n",
 		dovecot: "protocols = lmtp imap\nmail_privileged_group = mail\ndoveadm_password = # hidden, use -P to show it\n" +
-			"service mailraft-imap {\n  inet_listener mailraft {\n    port = 12346\n  }\n  process_limit = 10\n}\n",
+			"service mailraft-imap {\n  inet_listener mailraft {\n    port = 12346\n  }\n  process_limit = 10\n}\n" +
+			"protocol imap {\n  imap_capability = IMAP4rev1 CONDSTORE\n}\n",
 		users:     "userdb: bert\n",
 		certified: []string{"*.example.com", "IMAP.example.org"},
 	}

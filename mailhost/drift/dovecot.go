@@ -34,9 +34,9 @@ var (
 	// whether they're set.
 	dovecotKeyPath = regexp.MustCompile(`\bssl_(\w+[_/])?(cert|key|dh)(_file|_password)?$`)
 	// dovecotOurs matches what mailraft configures itself, and so doesn't
-	// compare: doveadm_password, and any section with a name like "service
-	// mailraft-imap".
-	dovecotOurs = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$`)
+	// compare: doveadm_password, IMAP's capability list, and any section with a
+	// name like "service mailraft-imap".
+	dovecotOurs = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$|^protocol imap/imap_capability$`)
 	// dovecotUnordered matches lists whose order doesn't matter.
 	dovecotUnordered = regexp.MustCompile(`(protocols|plugins|networks|listen|address|mechanisms|extensions|capability)$`)
 

@@ -84,6 +84,7 @@ func New(t *testing.T, site string) *Host {
 	for _, name := range []string{"/usr/bin/mailraft-hook", "/usr/lib/dovecot/lmtp", "/run/systemd/system", baseDir + "/master.pid"} {
 		h.WriteFile(name, "#!stand-in\n")
 	}
+	h.WriteFile("/usr/lib/dovecot/imap", "\x00IMAP4rev1 IDLE CONDSTORE QRESYNC MOVE\x00") // setup looks for the capabilities
 	return h
 }
 

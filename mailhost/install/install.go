@@ -319,6 +319,12 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		return h.endDryRun()
 	}
 
+	if h.memberConfig.Values.Name == "" { // on a rerun, users may already have the new indexes
+		if err := h.dovecot.DeleteVirtualIndexes(h.ctx, h.Screen); err != nil {
+			return err
+		}
+	}
+
 	// Discard any old replication certificate. If this server was declared
 	// lost, the cluster has revoked it. Connecting requests a new one if this
 	// server is the driver.
