@@ -19,7 +19,7 @@ import (
 // certificate for it and starts it.
 func dovecotSetupCommand() *cli.Command {
 	return newCommand("setup", "configure the local Dovecot for failover\n"+
-		"Opens an LMTP port, keeps deleted mail in the Expunged folder, "+
+		"Opens an LMTP port and restricts it with nftables, keeps deleted mail in the Expunged folder, "+
 		"and discards redeliveries of messages already in the mailbox. Your own settings are preserved. "+
 		"The command shows each change, reloads Dovecot, and runs a self-test against a temporary mailbox. "+
 		"If you run it again, Dovecot settings whose flags you omit are left unchanged, "+
@@ -37,6 +37,8 @@ func dovecotSetupCommand() *cli.Command {
 				"defaults to the peer's port with --peer; 0 disables it",
 		},
 		clearableFlag("listen", "IP `ADDRESS` to bind these ports to; default: Dovecot's listen setting"),
+		listFlag("allow", "IP `ADDRESS` or network that may reach these ports, besides this host, --addr and --peer; can be repeated; "+
+			"default: private networks; \"any\" leaves this to your own firewall"),
 		&cli.IntFlag{
 			Name:        "keep-deleted-days",
 			DefaultText: "7",
@@ -51,6 +53,7 @@ func dovecotSetupCommand() *cli.Command {
 		stringFlag("addr", "members' cluster addresses, as a comma-separated list of `HOST:PORT`"),
 		flagWithDefault("identity", install.SyncIdentityDir, "`DIR` for the replication service's certificate"),
 		boolFlag("dry-run", "show the changes without making them"),
+		boolFlag("undo", "remove mailraft's settings and firewall rules from a single server"),
 		dovecotConfigFlag,
 	)
 }
@@ -77,10 +80,22 @@ func setUpDovecot(c *cli.Context) error {
 			setFromFlag(s, "doveadm-port", &o.DoveadmPort)
 			setFromFlag(s, "listen", &o.Listen)
 			setFromFlag(s, "keep-deleted-days", &o.KeepDeletedDays)
+			if c.IsSet("allow") {
+				o.Allow = strings.FieldsFunc(strings.Join(c.StringSlice("allow"), ","), func(r rune) bool { return r == ',' || r == ' ' })
+			}
 		},
 		ReadSecret: func(prompt string) (string, error) { return readSecret(c, prompt) },
 	}
-	return install.SetUpDovecot(s.ctx, options)
+	if !c.Bool("undo") {
+		return install.SetUpDovecot(s.ctx, options)
+	}
+
+	for _, name := range c.LocalFlagNames() {
+		if name != "undo" && name != "dovecot-config" {
+			return usageError("--undo cannot be combined with --%s", name)
+		}
+	}
+	return install.UndoDovecotSetup(s.ctx, options)
 }
 
 // confirmations returns the comma-separated values of --confirm.

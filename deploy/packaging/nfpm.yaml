@@ -109,6 +109,6 @@ scripts:
 overrides:
   deb:
     depends: [passwd, procps]
-    suggests: [ansible-core]
+    suggests: [ansible-core, nftables]
   rpm:
     depends: [shadow-utils, util-linux]

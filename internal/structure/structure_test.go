@@ -400,7 +400,7 @@ func isOneString(line string) bool {
 }
 
 // openAddress matches wildcard listen addresses, which only the operator may choose.
-var openAddress = regexp.MustCompile(`0\.0\.0\.0|^\[::\]:|^:\d+$`)
+var openAddress = regexp.MustCompile(`\b0\.0\.0\.0|^\[::\]:|^:\d+$`)
 
 func TestNoOpenListener(t *testing.T) {
 	for _, f := range ReadTree(t) {

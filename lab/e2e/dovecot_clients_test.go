@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -11,29 +12,40 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// These tests cover the parts of docs/install/clients.md and docs/install/plugins.md that only
-// apply to a pair.
+// These tests cover the parts of docs/install/plugins.md that only apply to a pair.
 
 func TestDovecotPairDoesNotAdvertiseQResync(t *testing.T) {
-	t.Parallel()
-	d := pluginSite{plugins: "quota", imapPlugins: "imap_quota"}.start(t)
-	d.addUser("ann")
-	capabilities := func() []string {
-		list, _, _ := strings.Cut(lockedSite{}.try(d.syncPeer, "ann", "CAPABILITY")[0], "\nx OK")
-		return slices.Sorted(strings.FieldsSeq(list))
+	sites := map[string]pluginSite{"quota": {plugins: "quota", imapPlugins: "imap_quota"}}
+	if *dovecot24Tree == "" { // setup has to reproduce the list
+		maps.Copy(sites, map[string]pluginSite{
+			"all plugins": {
+				plugins:     "quota acl zlib fts fts_xapian",
+				imapPlugins: "imap_quota imap_acl imap_zlib imap_sieve imap_filter_sieve",
+				settings: imapsieveSettings() + userScriptSettings() + searchSettings() +
+					"imap_urlauth_host = *\nplugin {\nacl = vfile\n}\n",
+			},
+			"other defaults": {settings: "imap_literal_minus = yes\nmailbox_list_index = no\nimap_metadata = yes\n"},
+			"addition":       {settings: "protocol imap {\nimap_capability = +XONE XTWO\n}\n"},
+			"complete list":  {settings: "imap_capability = IMAP4rev1 QRESYNC CONDSTORE\n"},
+		})
 	}
-	want := slices.DeleteFunc(capabilities(), func(name string) bool { return name == "QRESYNC" })
 
-	d.mustSetUp()
-	setting := ""
-	if *dovecot24Tree == "" {
-		guide := page.Read(t, "install/clients").Replace("anna@example.org", "ann -c "+d.config())
-		setting = d.runScript("exec 2>/dev/null; " + guide.Section("Disable QRESYNC")[0])
-	}
-	d.addSettings(setting)
+	for name, site := range sites {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := site.start(t)
+			d.addUser("ann")
+			capabilities := func() []string {
+				list, _, _ := strings.Cut(lockedSite{}.try(d.syncPeer, "ann", "CAPABILITY")[0], "\nx OK")
+				return slices.Sorted(strings.FieldsSeq(list))
+			}
+			want := slices.DeleteFunc(capabilities(), func(name string) bool { return name == "QRESYNC" })
 
-	if got := capabilities(); !slices.Equal(got, want) || !slices.Contains(got, "CONDSTORE") {
-		t.Errorf("got %q, want %q", got, want)
+			d.mustSetUp()
+			if got := capabilities(); !slices.Equal(got, want) || !slices.Contains(got, "CONDSTORE") {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 }
 
@@ -143,15 +155,20 @@ func TestDovecotPairRebuildsCopiedVirtualFolders(t *testing.T) {
 	if !hasSameValidity("Virtual.All") {
 		t.Fatal("the virtual folder's index wasn't copied")
 	}
-	if out, err := b.setUp(); err != nil || !strings.Contains(out, "delete its virtual folder indexes") {
-		t.Errorf("want a warning from setup, got %v:\n%s", err, out)
-	}
 
 	time.Sleep(time.Second) // a new UIDVALIDITY is the current time
-	guide := page.Read(t, "install/plugins").Replace("doveadm ", "doveadm -c "+b.config()+" ", "Virtual/", "Virtual.")
-	b.run("sh", "-ec", guide.Section("Virtual folders")[0])
+	b.mustSetUp()
 	if hasSameValidity("Virtual.All") || !hasSameValidity("INBOX") {
 		t.Error("the virtual folder, and only that folder, should have a new UIDVALIDITY")
+	}
+
+	// Clients may have cached the new UIDs, so a second setup must keep them.
+	status := []string{"mailbox", "status", "-u", "ann", "uidvalidity", "Virtual.All"}
+	before := b.doveadm("", status...)
+	time.Sleep(time.Second)
+	b.mustSetUp()
+	if after := b.doveadm("", status...); after != before {
+		t.Errorf("a second setup changed %q to %q", before, after)
 	}
 
 	// The documented exclusion also applies to doveadm, which can read Expunged.

@@ -5,6 +5,7 @@ package hosts
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -54,7 +55,7 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 	a.t.Helper()
 	for _, host := range a.mailboxHosts() {
 		a.installPackages(host, "dovecot-imapd")
-		debianHosts(a.t, "", "download", host, "dovecot-lmtpd", "dovecot-sieve")
+		debianHosts(a.t, "", "download", host, "dovecot-lmtpd", "dovecot-sieve", "nftables")
 		a.writeFile(host, "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";`+"\n")
 		a.typeCommand(host, "for user in anna bert; do useradd --create-home $user; echo $user:secret | chpasswd; done")
 		a.writeFile(host, "/etc/dovecot/local.conf", siteSettings[version])
@@ -67,8 +68,16 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 
 func (m *mailboxes) setUpPair() {
 	m.t.Helper()
-	m.runBlock("host1", m.Block("--doveadm-port"))
+	m.runBlock("host1", allowMachines(m.Block("--doveadm-port")))
 }
+
+// allowMachines adds --allow to the setup commands in block, as the guide says
+// to, because the machines' addresses aren't private.
+func allowMachines(block string) string {
+	return setupCommand.ReplaceAllString(block, "$0 --allow 192.0.2.0/24 ")
+}
+
+var setupCommand = regexp.MustCompile(`(?m)^mailraft dovecot setup[^#\n]*`)
 
 // checkPrivileges checks that a mailbox server doesn't run a member, that users
 // can't read its secrets, and that its identity can't be used to list messages.
@@ -133,6 +142,7 @@ func (m *mailboxes) switchBack() {
 	blocks := m.Section("Switch back to a recovered server")
 	debianHosts(m.t, "", "start", mbx1)
 	m.awaitInSync("a")
+	m.typeCommand(mbx1, "nft list ruleset | grep '12345.*reject'") // the rules have survived the reboot
 	m.awaitHealthy()
 	m.checkInbox(mbx2)
 	m.runBlock("host1", blocks[0]+blocks[1])
@@ -158,7 +168,7 @@ func (m *mailboxes) loseDisk(host, copy string) {
 	}
 	for line := range strings.Lines(m.Block("--doveadm-port")) {
 		if strings.HasPrefix(line, "mailraft ") {
-			m.runBlock(map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}[strings.Fields(line)[3]], line)
+			m.runBlock(map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}[strings.Fields(line)[3]], allowMachines(line))
 		}
 	}
 	m.awaitInSync(copy)

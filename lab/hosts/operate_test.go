@@ -18,8 +18,8 @@ const maxCommands = 11
 
 // TestPackage follows docs/standalone/bootstrap.md to install the package on
 // three machines. While mail arrives, one machine loses power, another loses
-// its disk, and all three are upgraded. Removing the package must keep the data
-// and leave users able to log in to Dovecot.
+// its disk, and all three are upgraded. Removing the package must keep the data,
+// and leave users able to log in to Dovecot without leaving its LMTP port open.
 func TestPackage(t *testing.T) {
 	packages := runOnHosts(t, 3, "this", "next")
 	if packages == "" {
@@ -99,6 +99,9 @@ func TestPackage(t *testing.T) {
 
 	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operations/cluster.md")
 	a.setUpDovecot("host3")
+	a.typeCommand("host3", "nft list ruleset | grep 'dport 24 reject'")
+	a.typeCommand("host3", "! dpkg --remove mailraft")
+	a.typeCommand("host3", "mailraft dovecot setup --undo && ! nft list ruleset | grep mailraft")
 	a.typeCommand("host3", "apt remove -y mailraft")
 	if out := a.typeCommand("host3", "apt purge -y mailraft"); !strings.Contains(out, "rm -r /var/lib/mailraft") {
 		t.Errorf("the package did not say how to delete its data:\n%s", out)
@@ -110,7 +113,7 @@ func TestPackage(t *testing.T) {
 // setUpDovecot sets up a single Dovecot server. The user Anna is in Dovecot's
 // own group, as a webmail's user might be.
 func (a *administrator) setUpDovecot(host string) {
-	a.installPackages(host, "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve")
+	a.installPackages(host, "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve", "nftables")
 	a.typeCommand(host, "useradd --create-home --groups dovecot,mail anna && echo anna:secret | chpasswd")
 	a.typeCommand(host, "systemctl stop dovecot && mailraft dovecot setup >/dev/null && systemctl start dovecot && "+selectInbox)
 

@@ -38,10 +38,11 @@ func TestPages(t *testing.T) {
 	a.nameMachines()
 	a.createBoundary(packages + "/this")
 
-	m.runBlock(mbx1, m.Section("Set up one server")[0])
+	m.runBlock(mbx1, allowMachines(m.Section("Set up one server")[0]))
 	a.runBlock("host1", page.Read(t, "standalone/bootstrap").Section("Add a database, a domain and a mailbox")[0])
 	a.typeCommand("host1", "mailraft directory mailbox remove anna@example.org") // docs/standalone/migrate-from-postfix.md imports the mailboxes
 	moveFromPostfix(a, m)
+	m.runBlock(mbx1, m.Section("Firewall rules")[0])
 	m.setUpPair()
 	m.runBlock("host1", m.Block("mailraft database copy add DB1 b="))
 	m.followWithHAProxy()

@@ -105,7 +105,7 @@ func (s *site) updateWithoutQuorum() {
 // updateSingleServer tests a host that was only configured with "dovecot
 // setup", by downgrading it to the original package.
 func (s *site) updateSingleServer(packages string) {
-	s.installPackages("host3", "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve")
+	s.installPackages("host3", "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve", "nftables")
 	s.typeCommand("host3", "systemctl stop dovecot && mailraft dovecot setup >/dev/null && systemctl start dovecot")
 	s.typeCommand("host3", "grep -r renewed /etc/dovecot/mailraft")
 

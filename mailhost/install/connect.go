@@ -86,6 +86,7 @@ func (h *host) configureServer(steps ...func() error) error {
 			steps = append(steps, h.addDatabase)
 		}
 	}
+	steps = append(steps, h.removeSetupRules) // after pairDovecot, which may close a port
 
 	// recordRoutes normally comes first, because connectMember needs the
 	// result. But it fails unless Dovecot is listening for LMTP. If a connected
@@ -364,7 +365,7 @@ func (h *host) moveClientPorts() error {
 	}
 
 	// "haproxy -c -f" validates the new file before it's installed.
-	if err := h.writeCheckedTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil {
+	if err := h.writeChecked(hostconfig.HAProxyFile, h.render(hostconfig.HAProxyFile), "haproxy", "-c", "-f"); err != nil {
 		return err
 	}
 	printFileChanges(h.Out, h.dovecot, plan)

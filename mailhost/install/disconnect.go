@@ -88,7 +88,8 @@ func (h *host) disconnect() error {
 		func() error { return h.runSystemctl("stop", handoverService) },
 		func() error { return h.runSystemctl(dovecotAction...) },
 		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
-		func() error { return h.runProgram("nft", nftDeleteTable) })
+		func() error { return h.unloadRules(pairRules) },
+		h.removeSetupRules)
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,7 @@
 // (Peer). In an invitation, Self is the invited server instead. In h.Servers,
 // Self is only this host if h.HasOwnCopy is set.
 //
-// In a dry run, h.save, runSystemctl, writeCheckedTemplate and changeBoundary
+// In a dry run, h.save, runSystemctl, writeChecked and changeBoundary
 // change nothing. Callers must skip any other change themselves.
 // The steps of configureServer must also pass it to noteChange, or a repeated
 // "host connect" will conclude that there's nothing to do (see isUpToDate).

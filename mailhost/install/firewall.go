@@ -40,10 +40,12 @@ import (
 const (
 	rootUID      = 0
 	probeTimeout = 15 * time.Second
-	// nftDeleteTable is the nft command that unloads our rules. It declares the
-	// table first so that it also succeeds if there is none.
-	nftDeleteTable = "table inet mailraft; delete table inet mailraft"
 )
+
+// ruleset is an nftables table of ours, and the file that defines it.
+type ruleset struct{ file, table string }
+
+var pairRules = ruleset{file: hostconfig.FirewallFile, table: "mailraft"}
 
 // firewall holds the data that the files/firewall.nft template reads from h.Firewall.
 type firewall struct {
@@ -257,6 +259,13 @@ func (h *host) collectInternalPorts() error {
 		}
 	}
 
+	// Add any LMTP listeners of the site's that only our settings enable.
+	for _, number := range h.dovecot.ListOpenedPorts("*" /* listen */) {
+		if !slices.ContainsFunc(ports, func(p internalPort) bool { return p.Number == number }) {
+			ports = append(ports, internalPort{Number: number})
+		}
+	}
+
 	for i, p := range ports {
 		if ports[i].OpenAddrs, err = h.dovecot.SiteListenNetworks(h.ctx, p.Number); err != nil {
 			return err
@@ -269,12 +278,15 @@ func (h *host) collectInternalPorts() error {
 	return nil
 }
 
-// applyRules renders the template, writes the result if "nft --check" accepts
-// it, and loads it. If the rules fail to load or block a mail path that worked
-// before, it restores the previous ones.
-func (h *host) applyRules() error {
-	old, _ := system.ReadFile(hostconfig.FirewallFile) // doesn't exist on the first run
-	if err := h.writeCheckedTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
+// applyRules renders and loads the pair's rules.
+func (h *host) applyRules() error { return h.loadRules(pairRules, h.render(pairRules.file)) }
+
+// loadRules writes text to r's file if "nft --check" accepts it, and loads it.
+// If the rules fail to load or block a mail path that worked before, it
+// restores the previous ones.
+func (h *host) loadRules(r ruleset, text string) error {
+	old, _ := system.ReadFile(r.file) // doesn't exist on the first run
+	if err := h.writeChecked(r.file, text, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
 
@@ -283,7 +295,7 @@ func (h *host) applyRules() error {
 	// port's owner. SYN cookies have no owner, so tcp_syncookies=2 (always use
 	// cookies) blocks every path.
 	working := slices.DeleteFunc(h.listMailPaths(), func(p mailPath) bool { return !p.works(h.ctx) })
-	err := h.runProgram("nft", "-f", hostconfig.FirewallFile)
+	err := h.runProgram("nft", "-f", r.file)
 	for _, p := range working {
 		if !p.works(h.ctx) {
 			err = errors.Join(err, fmt.Errorf("firewall not changed: the new rules would block UID %d from port %d; check that the "+
@@ -291,13 +303,28 @@ func (h *host) applyRules() error {
 		}
 	}
 
+	if err != nil {
+		return errors.Join(err, h.restoreRules(r, old))
+	}
+	return nil
+}
+
+// restoreRules writes and loads old, the former contents of r's file. If old is
+// empty, it removes the file and the table. It does nothing in a dry run.
+func (h *host) restoreRules(r ruleset, old []byte) error {
 	switch {
-	case err == nil:
+	case h.IsDryRun, len(old) == 0 && isMissing(r.file):
 		return nil
 	case len(old) == 0:
-		return errors.Join(err, os.Remove(system.Path(hostconfig.FirewallFile)), h.runProgram("nft", nftDeleteTable))
+		return errors.Join(os.Remove(system.Path(r.file)), h.unloadRules(r))
 	}
-	return errors.Join(err, files.WriteFile(system.Path(hostconfig.FirewallFile), old), h.runProgram("nft", "-f", hostconfig.FirewallFile))
+	return errors.Join(files.WriteFile(system.Path(r.file), old), h.runProgram("nft", "-f", r.file))
+}
+
+// unloadRules deletes r's table. It declares the table first, so that it also
+// succeeds if there is none.
+func (h *host) unloadRules(r ruleset) error {
+	return h.runProgram("nft", fmt.Sprintf("table inet %s; delete table inet %[1]s", r.table))
 }
 
 // mailPath is a connection that a system user must be able to open.

@@ -90,7 +90,7 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 		if err := reportPreflight(h.clientPortsErr, h.checkFirewall()); err != nil {
 			return err
 		}
-		if err := h.configureFirewall(); err != nil || !h.IsDryRun {
+		if err := runSteps(h.configureFirewall, h.removeSetupRules); err != nil || !h.IsDryRun {
 			return err
 		}
 		return h.endDryRun()
@@ -302,29 +302,34 @@ func (h *host) loadPlacement() {
 // render returns the generated contents of path, a file in /etc/mailraft. It
 // uses the template of the same name in files/.
 func (h *host) render(path string) string {
+	text := renderTemplate(strings.TrimPrefix(path, "/etc/mailraft/"), h)
+
+	// Embed a checksum as HAProxy's description. A running HAProxy reports it,
+	// which tells us what configuration it has loaded.
+	if path == hostconfig.HAProxyFile {
+		text += fmt.Sprintf("\nglobal\n    description %x\n", sha256.Sum256([]byte(text)))
+	}
+	return text
+}
+
+// renderTemplate executes the named template in files/.
+func renderTemplate(name string, data any) string {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
 	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
 	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": hostconfig.NftFamily}
 	all := template.Must(template.New("").Funcs(functions).ParseFS(hostTemplates, "files/*"))
-	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
+	if err := all.ExecuteTemplate(&text, name, data); err != nil {
 		panic(err) // bug in an embedded template
-	}
-
-	// Embed a checksum as HAProxy's description. A running HAProxy reports it,
-	// which tells us what configuration it has loaded.
-	if path == hostconfig.HAProxyFile {
-		fmt.Fprintf(&text, "\nglobal\n    description %x\n", sha256.Sum256([]byte(text.String())))
 	}
 	return text.String()
 }
 
-// writeCheckedTemplate renders path, prints the diff and, unless this is a dry run,
-// installs the file. checker is required. It's a command that validates the new
-// contents first, such as "haproxy -c -f". The name of a temporary file is
-// appended to it.
-func (h *host) writeCheckedTemplate(path string, checker ...string) error {
-	text := h.render(path)
+// writeChecked prints the diff from path's contents to text and, unless this is
+// a dry run, installs the file. checker is required. It's a command that
+// validates the new contents first, such as "haproxy -c -f". The name of a
+// temporary file is appended to it.
+func (h *host) writeChecked(path, text string, checker ...string) error {
 	old, _ := system.ReadFile(path) // may not exist yet
 	printDiff(h.Out, path, string(old), text)
 	if h.IsDryRun {

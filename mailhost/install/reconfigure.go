@@ -44,7 +44,7 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	}
 	dovecotErr := updateDovecot(ctx, screen, setup)
 
-	// Our firewall rules are missing if only "dovecot setup" has been run on
+	// FirewallFile is missing if only "dovecot setup" has been run on
 	// this host, in which case there's nothing more to update. The same goes if
 	// server.Config names a Dovecot instance other than the default one.
 	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
@@ -132,7 +132,8 @@ func (h *host) updateProxy() error {
 	previousConfig, _ := system.ReadFile(hostconfig.HAProxyFile)
 	// No reload is needed if HAProxy is stopped, or is already running the
 	// right configuration and executable.
-	if err := h.writeCheckedTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !needsReload() {
+	err := h.writeChecked(hostconfig.HAProxyFile, h.render(hostconfig.HAProxyFile), "haproxy", "-c", "-f")
+	if err != nil || !needsReload() {
 		return err
 	}
 

@@ -96,11 +96,32 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	if err != nil {
 		return err
 	}
-	// setup starts with the options saved by the previous run, and apply
+	// setup starts with the options saved by the previous run, and plan
 	// updates it with the admin's choices.
 	wasPaired := setup.DoveadmPort != 0
-	if err := o.apply(ctx, setup); err != nil || o.IsDryRun {
+	rules, err := o.newFirewall(ctx, setup)
+	if err != nil {
 		return err
+	}
+	plan, err := o.plan(ctx, setup)
+	if err != nil {
+		return err
+	}
+
+	syncConfig, readErr := hostconfig.ReadSync(o.Dovecot)
+	if syncConfig = cmp.Or(o.Sync, syncConfig); setup.DoveadmPort == 0 {
+		syncConfig = nil
+	}
+	err = rules.restrict(setup, syncConfig)
+	// This is the second server of a new pair, so it may be a copy of the first.
+	if err == nil && setup.DoveadmPort != 0 && !wasPaired && o.Sync == nil && !o.IsDryRun {
+		err = setup.DeleteVirtualIndexes(ctx, o.Out)
+	}
+	if err == nil {
+		err = o.applyPlan(ctx, setup, plan)
+	}
+	if err != nil || o.IsDryRun {
+		return errors.Join(err, rules.rollBack())
 	}
 
 	// Config is only set if the admin named a Dovecot configuration file. We
@@ -124,9 +145,34 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		err = hostconfig.WriteSync(o.Dovecot, nil)
 	}
 
-	syncConfig, readErr := hostconfig.ReadSync(o.Dovecot)
-	printPorts(o.Out, setup, syncConfig != nil)
-	return errors.Join(err, readErr)
+	err = errors.Join(err, readErr, rules.finish())
+	rules.printSummary(setup)
+	printSecret(o.Out, setup, syncConfig != nil)
+	return err
+}
+
+// UndoDovecotSetup removes the settings and firewall rules that [SetUpDovecot]
+// added to a single server. Of o, it only uses Dovecot and Out.
+func UndoDovecotSetup(ctx context.Context, o SetupOptions) error {
+	setup, err := dovecot.NewSetup(ctx, o.Dovecot)
+	if err != nil {
+		return err
+	}
+	if setup.DoveadmPort != 0 {
+		return errors.New(`this server is part of a pair; run "mailraft host disconnect" if you have used "host connect", ` +
+			"or else first run: mailraft dovecot setup --doveadm-port 0")
+	}
+	rules, err := o.newFirewall(ctx, setup)
+	if err != nil {
+		return err
+	}
+
+	err = runSteps(setup.Remove, func() error { return reloadDovecot(ctx, o.Out, setup) }, rules.finish)
+	if err == nil {
+		fmt.Fprintf(o.Out, "Removed mailraft's settings. Users can now see their deleted mail in %s, where it no longer expires.\n",
+			setup.Expunged)
+	}
+	return err
 }
 
 func controlService(ctx context.Context, verb string) error {
@@ -134,17 +180,22 @@ func controlService(ctx context.Context, verb string) error {
 	return err
 }
 
-// apply adds our settings to Dovecot, reloads it and runs the self-test. If
-// o.Sync is set, it also obtains the replication service's certificate and
-// saves its settings. On any failure, Dovecot's files are restored, either by
-// plan.Apply itself or by plan.RollBack, which wraps the error it's given. The
-// certificate is kept.
+// apply plans and makes the changes to Dovecot. The caller is responsible for
+// the firewall.
 func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	plan, err := o.plan(ctx, setup)
 	if err != nil {
 		return err
 	}
+	return o.applyPlan(ctx, setup, plan)
+}
 
+// applyPlan adds our settings to Dovecot, reloads it and runs the self-test. If
+// o.Sync is set, it also obtains the replication service's certificate and
+// saves its settings. On any failure, Dovecot's files are restored, either by
+// plan.Apply itself or by plan.RollBack, which wraps the error it's given. The
+// certificate is kept.
+func (o SetupOptions) applyPlan(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) error {
 	printFileChanges(o.Out, setup, plan)
 	printNotes(o.Out, plan)
 	if o.IsDryRun {
@@ -164,7 +215,7 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 		return ConfigError{err}
 	}
 
-	err = reloadDovecot(ctx, o.Out, setup)
+	err := reloadDovecot(ctx, o.Out, setup)
 	if err == nil {
 		err = runSelfTest(ctx, o.Out, setup)
 	}
@@ -304,7 +355,7 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		return fmt.Errorf("%s rejected this server's doveadm_password; set the same password on both servers", peer)
 	case err != nil:
 		return fmt.Errorf("cannot log in to %s: %w; to open the port and print the secret, run this on that server: "+
-			"mailraft dovecot setup --doveadm-port PORT", peer, err)
+			"mailraft dovecot setup --doveadm-port PORT; if this server has a public address, also list it in --allow there", peer, err)
 	}
 	return nil
 }
@@ -339,17 +390,12 @@ func runSelfTest(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 	return nil
 }
 
-// printPorts tells the admin which hosts should be allowed to reach the new
-// ports: LMTP, doveadm and, one above that, the SSH link. The secret is printed
-// last so that scripts can extract it.
-func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
-	fmt.Fprintf(w, "Restrict port %d to cluster members: LMTP has no authentication.\n", setup.LMTPPort)
+// printSecret prints a pair's secret, unless the admin has no use for it. It
+// must come last, so that scripts can extract the secret.
+func printSecret(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 	if setup.DoveadmPort == 0 {
 		return
 	}
-	fmt.Fprintf(w, "Restrict ports %d and %d to the other mailbox server: the secret grants full access to this host. "+
-		"Replication traffic is encrypted, but LMTP is not.\n",
-		setup.DoveadmPort, setup.DoveadmPort+1)
 
 	if setup.HasSiteSecret {
 		fmt.Fprintln(w, "The secret is your existing doveadm_password.")
