@@ -6,6 +6,7 @@ package member
 
 import (
 	"cmp"
+	"regexp"
 	"runtime/debug"
 	"strings"
 )
@@ -20,25 +21,39 @@ var packaged string
 // Version is the version of this binary. Development versions look like
 // 0.10.0-dev.20261226143000.g2c7ac628. They sort by commit time, and before the
 // release itself (semver.org, item 11).
-var Version = cmp.Or(packaged, nextRelease+"-dev"+commitSuffix())
+var Version = cmp.Or(packaged, versionOf(debug.ReadBuildInfo()))
 
-// commitSuffix returns the commit time and hash to append to a development
-// version, or "" if the commit is unknown. The format must match the
-// Makefile's.
-func commitSuffix() string {
+// pseudoVersion matches the commit time and hash in the version that Go gives an
+// untagged commit (go.dev/ref/mod#pseudo-versions).
+var pseudoVersion = regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{8})[0-9a-f]{4}\b`)
+
+// versionOf returns the tag that the binary was built at, or else a development
+// version in the Makefile's format. Its arguments come from debug.ReadBuildInfo.
+func versionOf(info *debug.BuildInfo, isKnown bool) string {
+	version := nextRelease + "-dev"
+	if !isKnown {
+		return version
+	}
+
 	vcs := map[string]string{}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, setting := range info.Settings {
-			vcs[setting.Key] = setting.Value
-		}
+	for _, setting := range info.Settings {
+		vcs[setting.Key] = setting.Value
 	}
-	if vcs["vcs.revision"] == "" {
-		return ""
+	isModified := vcs["vcs.modified"] == "true"
+	tag, hasVersion := strings.CutPrefix(info.Main.Version, "v")
+
+	// "go install MODULE@VERSION" only records the module's version.
+	switch commit := pseudoVersion.FindStringSubmatch(tag); {
+	case commit != nil:
+		version += "." + commit[1] + ".g" + commit[2]
+	case hasVersion && !isModified:
+		return tag
+	case vcs["vcs.revision"] != "":
+		digits := strings.NewReplacer("-", "", ":", "", "T", "", "Z", "").Replace(vcs["vcs.time"])
+		version += "." + digits + ".g" + vcs["vcs.revision"][:8]
 	}
-	digits := strings.NewReplacer("-", "", ":", "", "T", "", "Z", "").Replace(vcs["vcs.time"])
-	text := "." + digits + ".g" + vcs["vcs.revision"][:8]
-	if vcs["vcs.modified"] == "true" {
-		text += ".modified"
+	if isModified {
+		version += ".modified"
 	}
-	return text
+	return version
 }

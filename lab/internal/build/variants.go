@@ -72,7 +72,7 @@ var (
 	// know about a domain's delimiters field and therefore drops it.
 	WithoutDelimiters = []Edit{
 		{"internal/directory/object.go", `cbor:"8,keyasint,omitempty" json:"delimiters`, `cbor:"-" json:"delimiters`},
-		{"member/version.go", `nextRelease+"-dev"`, `nextRelease+"-alpha"`},
+		{"member/version.go", "cmp.Or(packaged, ", `cmp.Or(packaged, nextRelease+"-alpha", `},
 	}
 
 	// ChangedHostFiles installs modified files for Dovecot 2.3 and 2.4, HAProxy
