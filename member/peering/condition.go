@@ -1,6 +1,7 @@
 package peering
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -190,6 +191,7 @@ func (g *Greeter) recordPeer(id mail.MemberID, p peer) {
 	if p.ourDenial != "" && p.ourDenial != g.peers[id].ourDenial {
 		g.Logger.Warn("member rejected", "member", p.name, "address", p.Address, "reason", p.ourDenial)
 	}
+	p.toldOfRemovalAt = cmp.Or(g.peers[id].toldOfRemovalAt, p.toldOfRemovalAt)
 	g.peers[id] = p
 	g.updateCondition()
 }

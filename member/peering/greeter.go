@@ -118,6 +118,9 @@ type peer struct {
 	// the CA key on a stolen or discarded disk.
 	isSuspect bool
 	isFormer  bool // the peer was removed, replaced or lost in a recovery
+	// toldOfRemovalAt is the time of the first handshake after an administrator
+	// removed the peer. It's zero for other peers.
+	toldOfRemovalAt time.Time
 }
 
 // saysRecoveredWithoutUs reports whether the peer claims that the cluster was
@@ -441,7 +444,7 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	}
 
 	v := g.State.View()
-	_, isFormer := v.FormerMember(who.Member)
+	former, isFormer := v.FormerMember(who.Member)
 	_, isListed := v.Member(who.Member)
 	b, _ := v.Boundary()
 	hasAnyoneLeft := hasFormerMembers(v)
@@ -464,6 +467,9 @@ func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdic
 	}
 	mayBeImpostor := !isListed && mayBeForged
 	p.isSuspect, p.isFormer = isFormer || mayBeImpostor, isFormer
+	if former.Cause == tables.CauseRemoved {
+		p.toldOfRemovalAt = p.greetedAt // recordPeer keeps an earlier time
+	}
 
 	// A member without a lease accepts unknown members, since its leader may
 	// have joined while it was down. One with a lease already knows its leader,

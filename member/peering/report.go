@@ -23,6 +23,9 @@ import (
 // right away, so the notice has to outlive it for an administrator to see why.
 const cloneNoticeTTL = time.Hour
 
+// exitGracePeriod is how long a removed member may keep greeting us before it's reported.
+const exitGracePeriod = 15 * time.Second
+
 // A clone is a process that was rejected for using a running member's identity.
 type clone struct {
 	id                 mail.MemberID
@@ -84,6 +87,8 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		// need an administrator's attention remain for as long as the peer is a
 		// member.
 		switch isRecent := p.isRecent(); {
+		case p.greetedAt.Sub(p.toldOfRemovalAt) < exitGracePeriod:
+			// A rejection is how a removed member learns that it should stop.
 		case isMember && p.ourDenial != "":
 			const text = "rejected: %s; %s; otherwise, replace it and salvage the mail on its disk"
 			replace := datadir.ReplaceFix("Unless its disk has the newest mail, replace " + p.name)
