@@ -49,7 +49,7 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 
 	s := api.MemberStatus{
 		ID:           m.id.ID,
-		Name:         m.cfg.Name,
+		Name:         m.id.Name,
 		Version:      Version,
 		Role:         report.RaftRole(raft["state"]),
 		Leader:       leader,

@@ -339,7 +339,7 @@ func (s *setup) printMembership(st api.Status) {
 	if !s.hasChanged {
 		s.println("nothing to change")
 	}
-	isOwnWitness := func(m api.MemberInfo) bool { return m.Name == s.cfg.Name && m.Witness }
+	isOwnWitness := func(m api.MemberInfo) bool { return s.cfg.HasName(m.Name) && m.Witness }
 	if slices.ContainsFunc(st.Members, isOwnWitness) {
 		s.printf("%s is the witness of cluster %s, and its service is running.\n"+
 			"Listening on %s for cluster traffic. No SMTP port is open.\n\n", s.cfg.Name, st.Boundary.Name, s.cfg.Cluster.Advertise)

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"errors"
+	"io/fs"
 	"net/url"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
 	"mailraft/member/config"
+	"mailraft/member/datadir"
 	"mailraft/member/settingsfile"
 
 	"github.com/urfave/cli/v2"
@@ -47,10 +49,19 @@ func configCommand() *cli.Command {
 }
 
 func checkConfig(s *session, cfg config.Config) error {
-	if err := cmp.Or(cfg.Check(), settingsfile.Check(cfg.SettingsFile)); err != nil {
+	if err := cmp.Or(cfg.Check(), settingsfile.Check(cfg.SettingsFile), cfg.CheckStartup()); err != nil {
 		return configurationError(err)
 	}
-	for _, w := range cfg.Warnings() {
+
+	warnings := cfg.Warnings()
+	// A file may be checked before "boundary init", or by another user than the service's.
+	if err := datadir.CheckStartup(&cfg); errors.Is(err, datadir.ErrNoIdentity) || errors.Is(err, fs.ErrPermission) {
+		warnings = append(warnings, err.Error())
+	} else if err != nil {
+		return configurationError(err)
+	}
+
+	for _, w := range warnings {
 		s.println("warning: " + w)
 	}
 	s.println(s.String("config") + ": ok")

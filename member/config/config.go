@@ -63,7 +63,10 @@ type Config struct {
 	Text       string `toml:"-"` // raw contents of the file
 	IsFallback bool   `toml:"-"` // the file is invalid, so this is the last known good version
 	HasMoved   bool   `toml:"-"` // the file now has other cluster addresses for this member; see WithCurrentMembers
-	file       string // path it was loaded from; empty in tests
+	IsOutdated bool   `toml:"-"` // the file is now invalid, so the formation settings may be old; see WithCurrentMembers
+
+	file          string // path it was loaded from; empty in tests
+	isNameDerived bool   // Name comes from the system hostname
 }
 
 // Cluster configures the cluster port, which carries traffic between members.
@@ -77,11 +80,11 @@ type Cluster struct {
 
 	// The remaining settings let the cluster form itself; see formation.go.
 
-	Members         map[string]string `toml:"members"`          // each expected member's cluster address, by name
-	JoinSecretFile  string            `toml:"join-secret-file"` // holds the secret that the expected members share
-	Name            string            `toml:"name"`             // the cluster's name; default "mailraft"
-	Witness         string            `toml:"witness"`          // the expected member that joins as a witness, if any
-	ForbidFormation bool              `toml:"forbid-formation"` // hosts may only join an existing cluster
+	Members         Members `toml:"members"`
+	JoinSecretFile  string  `toml:"join-secret-file"` // holds the secret that the expected members share
+	Name            string  `toml:"name"`             // the cluster's name; default "mailraft"
+	Witness         string  `toml:"witness"`          // the expected member that joins as a witness, if any
+	ForbidFormation bool    `toml:"forbid-formation"` // hosts may only join an existing cluster
 }
 
 // HTTP configures the listener for health checks and metrics.
@@ -250,6 +253,9 @@ func (c *Config) Complete() error {
 	if err := c.expandVariables(); err != nil {
 		return err
 	}
+	for _, text := range []*string{&c.Name, &c.Hostname, &c.Cluster.Listen, &c.Cluster.Advertise, &c.Cluster.Witness} {
+		*text = strings.TrimSpace(*text)
+	}
 	if err := c.completeFormation(); err != nil {
 		return err
 	}
@@ -276,6 +282,7 @@ func (c *Config) Complete() error {
 		}
 		c.Hostname = h
 	}
+	c.Hostname = strings.TrimSuffix(c.Hostname, ".") // SMTP doesn't allow a trailing dot
 	c.Socket = c.SocketPath()
 	c.LogLevel = cmp.Or(c.LogLevel, "info")
 	if hclog.LevelFromString(c.LogLevel) == hclog.NoLevel {

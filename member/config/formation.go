@@ -26,6 +26,9 @@ const DefaultClusterName = "mailraft"
 // minExpectedMembers is the smallest cluster that survives the loss of a host.
 const minExpectedMembers = 3
 
+// systemHostname is a variable for tests.
+var systemHostname = os.Hostname
+
 // FormsItself reports whether hosts join with a shared secret rather than only with tokens.
 func (c *Cluster) FormsItself() bool { return len(c.Members) > 0 }
 
@@ -65,15 +68,28 @@ func readJoinSecret(file string) (pki.JoinSecret, error) {
 // WithCurrentMembers returns c, with the formation settings that its file has
 // now. They take effect without a reload, because Kubernetes only restarts the
 // old members once the new ones have joined. This member's own addresses do
-// need one, so it only sets HasMoved. If the file is invalid, the result is c.
+// need one, so it only sets HasMoved. If the file is invalid, it only sets IsOutdated.
 func (c *Config) WithCurrentMembers() Config {
 	current := *c
-	if loaded, _, err := c.LoadChanged(); err == nil {
-		current.HasMoved = loaded.Cluster.Listen != c.Cluster.Listen || loaded.Cluster.Advertise != c.Cluster.Advertise
-		current.Cluster = loaded.Cluster
-		current.Cluster.Listen, current.Cluster.Advertise = c.Cluster.Listen, c.Cluster.Advertise
+	loaded, _, err := c.LoadChanged()
+	if err != nil {
+		current.IsOutdated = true
+		return current
+	}
+
+	current.HasMoved = loaded.Cluster.Listen != c.Cluster.Listen || loaded.Cluster.Advertise != c.Cluster.Advertise
+	current.Cluster = loaded.Cluster
+	current.Cluster.Listen, current.Cluster.Advertise = c.Cluster.Listen, c.Cluster.Advertise
+	if loaded.HasName(c.Name) { // its entry may have been respelled
+		current.Name = loaded.Name
 	}
 	return current
+}
+
+// HasName reports whether c is the configuration of the member that joined under
+// the given name, which the hostname or cluster.members may now spell differently.
+func (c *Config) HasName(name string) bool {
+	return hostKey(name) == hostKey(c.Name) || c.isNameDerived && isSameHost(name, c.Name)
 }
 
 // completeFormation validates the formation settings, and derives the defaults
@@ -92,17 +108,23 @@ func (c *Config) completeFormation() error {
 	}
 
 	if c.Name == "" {
-		hostname, err := os.Hostname()
+		hostname, err := systemHostname()
 		if err != nil {
 			return fmt.Errorf("name: not set, and the system hostname is unavailable: %w", err)
 		}
-		c.Name, _, _ = strings.Cut(hostname, ".")
+		if c.Name, err = cl.Members.nameFor(hostname); err != nil {
+			return err
+		}
+		c.isNameDerived = true
 	}
+
+	// From here on, names are spelled as in the list.
+	c.Name, cl.Witness = cmp.Or(cl.Members.Find(c.Name), c.Name), cl.Members.Find(cl.Witness)
 
 	// A member that's no longer listed may still have to hand over its mail.
 	own, isListed := cl.Members[c.Name]
 	if !isListed && cl.Listen == "" {
-		return fmt.Errorf("cluster.members: doesn't list %s; add it, or set name to this host's entry", c.Name)
+		return c.CheckIsListed()
 	}
 	if cl.Listen == "" {
 		cl.Listen = listenAddress(own)
@@ -117,29 +139,39 @@ func (c *Config) completeFormation() error {
 	return nil
 }
 
+// CheckIsListed returns an error if there's a list of members that lacks this host.
+func (c *Config) CheckIsListed() error {
+	if c.Cluster.FormsItself() && c.Cluster.Members[c.Name] == "" {
+		return fmt.Errorf("cluster.members: doesn't list %s; add it, or set name to this host's entry", c.Name)
+	}
+	return nil
+}
+
 func (c *Cluster) checkMembers() error {
 	switch {
 	case len(c.Members) < minExpectedMembers:
 		return fmt.Errorf("cluster.members: must list at least %d members, including any witness", minExpectedMembers)
 	case c.JoinSecretFile == "":
 		return errors.New("cluster.join-secret-file: required by cluster.members; create the secret with: openssl rand -hex 32")
-	case c.Witness != "" && c.Members[c.Witness] == "":
-		return fmt.Errorf("cluster.witness: %q is not in cluster.members", c.Witness)
+	case c.Witness != "" && c.Members.Find(c.Witness) == "":
+		return fmt.Errorf("cluster.witness: %q is not in cluster.members; set it to one of %s", c.Witness, strings.Join(c.MemberNames(), ", "))
 	}
 
-	seen := map[string]bool{}
+	owners := map[string]string{} // by the key of a name or an address
 	for _, name := range c.MemberNames() {
-		addr := c.Members[name]
-		host, port, err := net.SplitHostPort(addr)
+		addr, isValid := addressKey(c.Members[name])
+		other := cmp.Or(owners[hostKey(name)], owners[addr])
 		switch {
-		case name == "" || !mail.IsSafeName(name):
+		case hostKey(name) == "" || !mail.IsSafeName(name):
 			return fmt.Errorf("cluster.members: %q: must be a single word of letters, digits, dots, hyphens and underscores", name)
-		case err != nil || host == "" || port == "" || port == "0":
-			return fmt.Errorf("cluster.members.%s: %q: must be host:port, such as 192.0.2.11:8025", name, addr)
-		case seen[strings.ToLower(name)] || seen[addr]:
-			return fmt.Errorf("cluster.members.%s: another member has the same name or address", name)
+		case !isValid:
+			return fmt.Errorf("cluster.members.%s: %q: must be host:port that the other members can reach, "+
+				"such as 192.0.2.11:8025, [2001:db8::11]:8025 or mx1.example.org:8025", name, c.Members[name])
+		case other != "":
+			return fmt.Errorf("cluster.members.%s: another member, %s, has the same name or address, ignoring case; "+
+				"remove or correct one of them", name, other)
 		}
-		seen[strings.ToLower(name)], seen[addr] = true, true
+		owners[hostKey(name)], owners[addr] = name, name
 	}
 	return nil
 }

@@ -111,7 +111,7 @@ func IdentityDir(dir string) string { return filepath.Join(dir, dirIdentity) }
 // CheckName returns an error wrapping [ErrOtherMember] if the name in c doesn't
 // match the identity.
 func (id *Identity) CheckName(c *config.Config) error {
-	if id.Name != c.Name {
+	if !c.HasName(id.Name) {
 		return fmt.Errorf("%w: %s belongs to %s, but the configured name is %q; fix name or dir",
 			ErrOtherMember, c.Dir, id.Name, c.Name)
 	}

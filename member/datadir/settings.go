@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"mailraft/internal/files"
 	"mailraft/internal/mail"
@@ -49,6 +50,24 @@ func LoadSavedConfig(path string) (config.Config, error) {
 		err = fmt.Errorf("the last valid configuration in %s is for data directory %s; fix %s", dir, c.Dir, path)
 	}
 	return c, err
+}
+
+// CheckStartup returns an error if the data directory would keep c's host from
+// running as a member. If it has no member and c lists none, the error wraps [ErrNoIdentity].
+func CheckStartup(c *config.Config) error {
+	const writable = 2 // W_OK
+	if err := syscall.Access(c.Dir, writable); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("dir: cannot write to %s: %w; correct the setting, or the directory's owner or mount", c.Dir, err)
+	}
+
+	id, err := ReadIdentity(c.Dir)
+	switch {
+	case err == nil:
+		return id.CheckName(c)
+	case c.Cluster.FormsItself() && (errors.Is(err, ErrNoIdentity) || errors.Is(err, ErrUnusable)):
+		return c.CheckIsListed() // it starts as a candidate, whose status explains any wait
+	}
+	return err
 }
 
 // CheckConfigFile returns a problem if the configuration file on disk would
