@@ -27,7 +27,7 @@ func (v verifier) Check(addr directory.Addr, d api.Domain) *api.Problem {
 		return problemFromError(err)
 	}
 	if err := v.server.Recipients.Check(v.ctx, addr, d.Key()); err != nil {
-		return api.Conflictf("domain %s: no changes made: %v", d.Name, err)
+		return api.Conflictf("domain %s: no changes made: %v. Alternatively, turn verify off and list the mailboxes", d.Name, err)
 	}
 	return nil
 }

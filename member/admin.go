@@ -61,6 +61,8 @@ func (m *Member) openAdmin() {
 		Caller: m.caller,
 		Apply:  s.ApplySettingsFile,
 		Logger: m.log.Named("settings"),
+
+		CountExpected: func() int { return len(m.gatekeeper.Config().Cluster.Members) },
 	}
 
 	m.gatekeeper.CheckAdmission = s.CheckAdmission

@@ -82,7 +82,7 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 		checks = append(checks, api.Check{
 			Name:    api.CheckSettings,
 			Reason:  "the settings file has not been applied yet",
-			Command: "mailraft config check",
+			Command: "mailraft status", // only the leader knows why; the file itself may be valid
 		})
 	}
 

@@ -3,8 +3,9 @@
 //
 // Each member has its own copy of the file, and the copies differ during a
 // rollout. The leader polls the voters ([Syncer]), and applies a version once a
-// majority of them have it. Only one version can have a majority, so a rollout
-// can't flap. Package admin works out what has changed since the last version.
+// majority of them have it, counting those that have yet to join. Only one version
+// can have a majority, so a rollout can't flap. Package admin works out what has
+// changed since the last version.
 package settingsfile
 
 import (
@@ -72,15 +73,8 @@ func validate(content []byte) error {
 		return err
 	}
 
-	values := params.Defaults
-	for _, name := range slices.Sorted(maps.Keys(doc.Parameters)) {
-		p, ok := params.Lookup(name)
-		if !ok {
-			return fmt.Errorf("unknown parameter %q; see: mailraft config show", name)
-		}
-		if err := p.Set(&values, cmp.Or(doc.Parameters[name], p.Default)); err != nil {
-			return err
-		}
+	if _, err := withParameters(params.Defaults, doc); err != nil {
+		return err
 	}
 	for _, x := range doc.Domains {
 		if err := x.Validate(); err != nil {
@@ -93,4 +87,18 @@ func validate(content []byte) error {
 		}
 	}
 	return nil
+}
+
+// withParameters returns values with the changes that doc declares.
+func withParameters(values params.Params, doc api.Document) (params.Params, error) {
+	for _, name := range slices.Sorted(maps.Keys(doc.Parameters)) {
+		p, ok := params.Lookup(name)
+		if !ok {
+			return values, fmt.Errorf("unknown parameter %q; see: mailraft config show", name)
+		}
+		if err := p.Set(&values, cmp.Or(doc.Parameters[name], p.Default)); err != nil {
+			return values, err
+		}
+	}
+	return values, nil
 }

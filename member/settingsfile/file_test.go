@@ -26,6 +26,8 @@ func TestCheck(t *testing.T) {
 		{`{"parameters": {"min-voters": "many"}}`, "min-voters"},
 		{`{"domains": [{"name": "*", "kind": "relay"}]}`, "domain *"},
 		{`{"next_hops": [{"address": "host"}]}`, "next hop host"},
+		{`{"domains": [{"name": "*"}, {"name": "*"}]}`, "keep only one"},
+		{`{"databases": [{"name": "DB1"}, {"name": "db1"}]}`, "keep only one"},
 		{"{}" + strings.Repeat(" ", maxSize), "larger than"},
 	} {
 		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
@@ -70,6 +72,9 @@ func TestErrorsHidePasswords(t *testing.T) {
 		`{"next_hops": [{"address": %q}]}`,
 		`{"domains": [{"name": "*", "kind": "relay", "next_hop": %q}]}`,
 		`{"parameters": {"notification-next-hop": %q}}`,
+		`{"next_hops": [{"address": %q}, {"address": %[1]q}]}`,
+		`{"next_hops": [{"address": "smtp://out.test:587", "fallback": %q}]}`,
+		`{"domains": [{"name": "*", "kind": "relay", "next_hop": "mx:", "sender_routes": [{"sender": "@a.test", "next_hop": %q}]}]}`,
 	} {
 		err := validate(fmt.Appendf(nil, format, "smtp://ann:s3cret@out.test:587"))
 		if err == nil || strings.Contains(err.Error(), "s3cret") {

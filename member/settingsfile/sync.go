@@ -3,6 +3,7 @@ package settingsfile
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net/http"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"mailraft/fsm/tables"
 	"mailraft/internal/await"
 	"mailraft/internal/mail"
+	"mailraft/internal/phrase"
 
 	"github.com/hashicorp/go-hclog"
 )
@@ -48,6 +50,8 @@ type Syncer struct {
 	State  interface{ View() *tables.View }
 	Caller link.Caller
 	Logger hclog.Logger
+	// CountExpected returns the number of entries in cluster.members. It may be nil.
+	CountExpected func() int
 	// Apply puts content in force; see admin.Server.ApplySettingsFile.
 	Apply func(ctx context.Context, previous tables.SettingsFile, content []byte, reason string) error
 
@@ -58,7 +62,8 @@ type Syncer struct {
 type progress struct {
 	attempted string    // digest of the last version that had a majority
 	retryAt   time.Time // earliest time to try that version again
-	rejection string    // why it was rejected, if it was
+	rejection error     // why it was rejected, if it was
+	attempts  int       // how often it has been tried
 
 	outvoted      map[string]string // by member name, the digests of files that lack a majority and aren't in force
 	outvotedSince time.Time         // when outvoted last changed
@@ -118,16 +123,19 @@ func (s *Syncer) sync(ctx context.Context, p *progress) (problems []mail.MemberP
 
 	inForce := applied.Digest()
 	votes := s.poll(ctx, settings, inForce)
-	winner, reason := elect(votes, len(b.Voters), b.AwaitsSettings)
+	size := s.intendedSize(settings, votes)
+	winner, reason := elect(votes, size, b.AwaitsSettings)
 	if winner.Digest != p.attempted || winner.Digest == inForce {
-		p.attempted, p.retryAt, p.rejection = winner.Digest, time.Time{}, ""
+		p.attempted, p.retryAt, p.rejection, p.attempts = winner.Digest, time.Time{}, nil, 0
 	}
 	if winner.Digest != "" && winner.Digest != inForce && !time.Now().Before(p.retryAt) {
-		p.rejection = describeRejection(s.Apply(ctx, applied, winner.Content, reason))
+		p.rejection = s.Apply(ctx, applied, winner.Content, reason)
 		p.retryAt = time.Now().Add(retryInterval)
+		p.attempts++
 	}
-	if p.rejection != "" {
-		problems = append(problems, mail.MemberProblem{Kind: "settings-rejected", Text: p.rejection})
+	// A conflict with another change is only a problem if a retry doesn't resolve it.
+	if p.rejection != nil && (p.attempts > 1 || !isOutdated(p.rejection)) {
+		problems = append(problems, s.describeRejection(p.rejection, b.AwaitsSettings))
 	}
 
 	outvoted := map[string]string{}
@@ -139,14 +147,33 @@ func (s *Syncer) sync(ctx context.Context, p *progress) (problems []mail.MemberP
 	if !maps.Equal(outvoted, p.outvoted) {
 		p.outvoted, p.outvotedSince = outvoted, time.Now()
 	}
-	// A new cluster refuses mail in the meantime, so explain that right away.
-	if len(outvoted) > 0 && (b.AwaitsSettings || time.Since(p.outvotedSince) >= rolloutTime) {
-		const text = "the settings file on %s is not in force, " +
-			"because no majority of the voters has the same content; give every member the same file"
-		names := strings.Join(slices.Sorted(maps.Keys(outvoted)), ", ")
-		problems = append(problems, mail.Problemf("settings-outvoted", "", text, names))
+	// Don't wait for a rollout if a new cluster refuses mail in the meantime, or members are missing.
+	isUrgent := b.Opened && (b.AwaitsSettings || len(b.Voters) < size)
+	if len(outvoted) > 0 && (isUrgent || time.Since(p.outvotedSince) >= rolloutTime) {
+		text := fmt.Sprintf("the settings file on %s is not in force, because that takes %d voters with the same content; "+
+			"give every member the same file", strings.Join(slices.Sorted(maps.Keys(outvoted)), ", "), size/2+1)
+		if len(b.Voters) < size {
+			text += ", and add the missing members"
+		}
+		problems = append(problems, mail.MemberProblem{Kind: "settings-outvoted", Text: text})
 	}
 	return problems
+}
+
+// intendedSize returns the number of voters of which a file needs a majority. It
+// includes those that have yet to join, so that a founder or the survivor of a
+// recovery can't decide alone, unless a file lowers min-voters.
+func (s *Syncer) intendedSize(settings *tables.Settings, votes map[mail.MemberID]vote) int {
+	size := settings.Params.MinVoters
+	for _, x := range votes {
+		doc, _ := api.ParseDocument(x.Content) // empty unless it's a valid, new version
+		declared, _ := withParameters(settings.Params, doc)
+		size = min(size, declared.MinVoters)
+	}
+	if settings.Boundary.AwaitsSettings && s.CountExpected != nil {
+		size = max(size, s.CountExpected())
+	}
+	return max(size, len(settings.Boundary.Voters))
 }
 
 // poll returns the votes of the voters that respond in time.
@@ -211,18 +238,31 @@ func elect(votes map[mail.MemberID]vote, voters int, isAwaited bool) (winner vot
 // object in the file.
 const maxRejectionBytes = 500
 
-// describeRejection describes the result of Apply for the status. It returns ""
-// for success, and for a conflict with another change, which a retry resolves.
-func describeRejection(err error) string {
-	problem, isProblem := errors.AsType[*api.Problem](err)
-	if err == nil || isProblem && problem.Outdated {
-		return ""
-	}
+func isOutdated(err error) bool {
+	problem, ok := errors.AsType[*api.Problem](err)
+	return ok && problem.Outdated
+}
 
-	text := "the settings file cannot be applied, so the previous settings stay in force: " +
-		mail.Truncate(strings.Join(strings.Fields(err.Error()), " "), maxRejectionBytes)
-	if isProblem && (problem.Forceable || problem.Status == http.StatusForbidden) {
-		text += "; if the file is correct, make that change by command, and the rest will follow"
+// describeRejection describes an error from Apply for the status. isFirst is set
+// if a new cluster refuses mail until it has a file.
+func (s *Syncer) describeRejection(err error, isFirst bool) mail.MemberProblem {
+	effect := "the previous settings stay in force"
+	if isFirst {
+		effect = "this new cluster accepts no mail"
 	}
-	return text
+	reason := mail.Truncate(strings.Join(strings.Fields(err.Error()), " "), maxRejectionBytes)
+	p := mail.Problemf("settings-rejected", "", "the settings file cannot be applied, so %s: %s", effect, reason)
+
+	switch problem, ok := errors.AsType[*api.Problem](err); {
+	case ok && (problem.Forceable || problem.Status == http.StatusForbidden):
+		p.Text += "; if the file is correct, make that change by command, and the rest will follow"
+	case isFirst && s.Path != "":
+		// Unlike "config check", this repeats the tests that depend on the cluster and the mailbox servers.
+		p.Fixes = []mail.Fix{{
+			Label:   "Fix the cause, or correct the file on every member; the cluster retries by itself. To test the file",
+			Task:    mail.TaskRun,
+			Command: phrase.ShellCommand("mailraft directory import --dry-run", s.Path),
+		}}
+	}
+	return p
 }

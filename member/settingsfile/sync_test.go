@@ -16,6 +16,7 @@ import (
 	"mailraft/cluster/link"
 	"mailraft/cluster/pki"
 	"mailraft/fsm/command"
+	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 
@@ -109,6 +110,7 @@ func (s restoredState) View() *tables.View {
 // the recipients that were declared after the backup.
 func TestFileIsAppliedWhileARestoreIsReviewed(t *testing.T) {
 	b := admintest.NewTopology(t, 1)
+	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"min-voters": "1"}})
 	s := &Syncer{Path: filepath.Join(t.TempDir(), "settings.json"), State: restoredState{b}, Caller: peers{}, Logger: hclog.NewNullLogger()}
 	v := b.View()
 	s.Self = v.Settings().Members[0].ID
@@ -123,6 +125,59 @@ func TestFileIsAppliedWhileARestoreIsReviewed(t *testing.T) {
 	if applications != 1 {
 		t.Errorf("the file was applied %d times", applications)
 	}
+}
+
+// newSoleSyncer returns the syncer of a cluster's only voter, whose file has the given content.
+func newSoleSyncer(t *testing.T, b *admintest.Boundary, content string) *Syncer {
+	s := &Syncer{Path: filepath.Join(t.TempDir(), "settings.json"), Self: admintest.M1, State: b, Caller: peers{}}
+	if err := os.WriteFile(s.Path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+const forOneVoter = `{"parameters": {"min-voters": "1"}}`
+
+func TestSurvivorDoesNotDecideAlone(t *testing.T) {
+	for content, wantApplied := range map[string]bool{`{}`: false, forOneVoter: true} {
+		b := admintest.New(t)
+		b.SetVoters(1)
+		s, isApplied := newSoleSyncer(t, b, content), false
+		s.Apply = func(context.Context, tables.SettingsFile, []byte, string) error { isApplied = true; return nil }
+
+		problems := strings.Join(mail.ProblemTexts(s.sync(t.Context(), new(progress))), "\n")
+		if isApplied != wantApplied || strings.Contains(problems, "add the missing members") == wantApplied {
+			t.Errorf("%s: applied: %t; problems: %q", content, isApplied, problems)
+		}
+	}
+}
+
+func TestFirstFileNeedsAMajorityOfTheExpectedMembers(t *testing.T) {
+	s := Syncer{CountExpected: func() int { return 5 }}
+	votes := map[mail.MemberID]vote{1: {Content: []byte(forOneVoter)}}
+	for isAwaited, want := range map[bool]int{true: 5, false: 1} {
+		settings := &tables.Settings{Params: params.Defaults, Boundary: tables.Boundary{AwaitsSettings: isAwaited}}
+		if got := s.intendedSize(settings, votes); got != want {
+			t.Errorf("awaited: %t: got %d voters, want %d", isAwaited, got, want)
+		}
+	}
+}
+
+func TestRepeatedConflictIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newSoleSyncer(t, admintest.NewTopology(t, 1), forOneVoter)
+		s.Apply = func(context.Context, tables.SettingsFile, []byte, string) error {
+			return &api.Problem{Text: "changed in the meantime", Outdated: true}
+		}
+
+		var p progress
+		for attempt, want := range []int{0, 1, 1} {
+			if problems := s.sync(t.Context(), &p); len(problems) != want {
+				t.Errorf("attempt %d: got %v, want %d problems", attempt+1, problems, want)
+			}
+			time.Sleep(retryInterval)
+		}
+	})
 }
 
 func TestElect(t *testing.T) {
