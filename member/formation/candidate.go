@@ -95,6 +95,10 @@ func (c *Candidate) Run(ctx context.Context) bool {
 // Reason returns why the host isn't a member yet.
 func (c *Candidate) Reason() string { return *c.reason.Load() }
 
+// errInvalidFile stops a host from acting on the settings that it started with,
+// since cluster.members or forbid-formation may have changed in the meantime.
+var errInvalidFile = errors.New(`its configuration file is invalid; run "mailraft config check" on that host`)
+
 // attempt returns nil once a member can be started, and otherwise the reason to wait.
 func (c *Candidate) attempt(ctx context.Context) error {
 	cfg := c.config()
@@ -106,6 +110,8 @@ func (c *Candidate) attempt(ctx context.Context) error {
 		return c.checkNotForeign(ctx, &cfg, disk)
 	case disk.Kind == datadir.HasLeftovers:
 		return fmt.Errorf("%w. %s", disk.Problem, datadir.RejoinHelp(&cfg))
+	case cfg.IsOutdated:
+		return errInvalidFile
 	case cfg.HasMoved:
 		return errors.New("this host's own cluster address has changed in the configuration file; reload or restart it")
 	}
@@ -292,6 +298,9 @@ func (c *Candidate) respond(r enroll.Request) enroll.Response {
 		defer c.changing.RUnlock()
 	}
 	cfg := c.config()
+	if cfg.IsOutdated {
+		return enroll.Response{Error: errInvalidFile.Error(), IsTemporary: true}
+	}
 	disk := datadir.Inspect(cfg.Dir)
 
 	report := newReport(&cfg)

@@ -1,6 +1,7 @@
 package formation
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,7 +56,10 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 		return enroll.Response{Report: report}, nil
 	}
 
-	name := r.Member.Name
+	if cfg.IsOutdated {
+		return enroll.Response{}, fmt.Errorf("%s admits nobody, because %w", cfg.Name, errInvalidFile)
+	}
+	name := cmp.Or(cfg.Cluster.Members.Find(r.Member.Name), r.Member.Name)
 	if err := g.checkIsListed(ctx, &cfg, name, enroll.ProcessOf(r.Expected.Nonce)); err != nil {
 		return enroll.Response{}, err
 	}
@@ -87,7 +91,7 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 
 // checkIsListed returns an error unless the given process is waiting at the address
 // that our file lists for name. A host elsewhere therefore can't use the secret to
-// take the place of a member that's merely down.
+// take the place of a member that's merely down. Its own file must give it the same role.
 func (g *Gatekeeper) checkIsListed(ctx context.Context, cfg *config.Config, name string, process uint64) error {
 	addr, isListed := cfg.Cluster.Members[name]
 	if !isListed {
@@ -106,6 +110,8 @@ func (g *Gatekeeper) checkIsListed(ctx context.Context, cfg *config.Config, name
 		return fmt.Errorf("%s cannot connect back to %w", cfg.Name, err)
 	case report.Process != process:
 		return fmt.Errorf("%s found another host named %s at %s; use the same file on every host", cfg.Name, name, addr)
+	case (report.Witness == report.Name) != (cfg.Cluster.Witness == name):
+		return fmt.Errorf("%s and %s disagree about whether it's the witness; use the same cluster.witness on every host", name, cfg.Name)
 	}
 	return nil
 }
@@ -143,7 +149,7 @@ func (g *Gatekeeper) Run(ctx context.Context) {
 		if err == nil || errors.Is(err, config.ErrPublicSecret) {
 			g.recordSecret(ctx, secret)
 		}
-		if err == nil && g.isReporter() {
+		if err == nil && !cfg.IsOutdated && g.isReporter() {
 			s = takeSurvey(ctx, g.Dial, &cfg.Cluster, secret, "" /* own */)
 			g.stopIfForeign(s)
 		}
@@ -208,13 +214,14 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 
 	for _, a := range s {
 		// The survey may be from just before the host joined.
-		isUp := slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return m.InService() && m.Name == a.name })
+		isUp := slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return m.InService() && tables.SameName(m.Name, a.name) })
+		member := settings.Member(a.report.Member)
 		var kind, text string
 		switch r := a.report; {
 		case errors.Is(a.err, enroll.ErrWrongSecret):
 			kind = "wrong-join-secret"
 			text = fmt.Sprintf("compared with %s, %v", self.Name, enroll.ErrWrongSecret)
-		case r.Waiting != "" && !isUp:
+		case r.Waiting != "" && !isUp && !g.wasJustRemoved(a.name):
 			kind = "waiting-to-join"
 			text = "is waiting to become a member: " + r.Waiting
 		case r.Boundary != "" && r.Boundary != self.Boundary:
@@ -226,6 +233,10 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 			kind = "left-behind"
 			text = fmt.Sprintf("the cluster has continued without its disk (member %s); stop the host that has the wrong disk, "+
 				"then mount the right one or move the contents of its data directory elsewhere", r.Member)
+		case member != nil && !member.Witness && r.Witness == r.Name:
+			kind = "not-a-witness"
+			text = "is a full member, although its cluster.witness names it; " +
+				"delete that setting, or remove and readmit the member to change its role"
 		default:
 			continue
 		}
@@ -233,7 +244,7 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 	}
 
 	for _, m := range settings.Members {
-		isExpected := slices.ContainsFunc(s, func(a answer) bool { return tables.SameName(a.name, m.Name) })
+		isExpected := slices.ContainsFunc(s, func(a answer) bool { return tables.SameName(a.name, m.Name) || a.report.Member == m.ID })
 		if !isExpected && settings.IsVoter(m.ID) && !m.Leaving && !m.IsRetired() {
 			remove := phrase.ShellCommand("mailraft boundary remove", m.Name)
 			p := mail.Problemf("unexpected-voter", "", "is a voter, but isn't in cluster.members; list it there, or remove it").
@@ -242,6 +253,22 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 		}
 	}
 	return notices
+}
+
+// removalGracePeriod is how long an administrator has to stop or unlist a removed
+// member's host, which comes back as a candidate, before it's reported.
+const removalGracePeriod = time.Hour
+
+// wasJustRemoved reports whether name is barred by a removal within removalGracePeriod.
+func (g *Gatekeeper) wasJustRemoved(name string) bool {
+	v := g.Authority.State.View()
+	defer v.Close()
+	for f := range v.FormerMembers() {
+		if f.BarsName(name) && v.Applied().Time.Sub(f.At) < removalGracePeriod {
+			return true
+		}
+	}
+	return false
 }
 
 // wasLeftBehind reports whether member id was replaced, or left out of a recovery.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -86,7 +87,7 @@ func checkReport(r *enroll.Report, name, cluster string) error {
 	switch {
 	case r == nil:
 		return errors.New("it sent no report")
-	case r.Name != name:
+	case !strings.EqualFold(r.Name, name):
 		return fmt.Errorf("the host at that address is named %s; check cluster.members", r.Name)
 	case r.Cluster != cluster:
 		return fmt.Errorf("its cluster.name is %q rather than %q", r.Cluster, cluster)
@@ -177,7 +178,7 @@ func (s survey) checkIsSelf(name string, process uint64) error {
 		switch {
 		case a.name != name:
 		case a.err != nil:
-			return fmt.Errorf("this host cannot reach itself at its address in cluster.members: %w", a.err)
+			return fmt.Errorf("this host cannot reach itself at its address in cluster.members: %w; see also: mailraft config check", a.err)
 		case a.report.Process != process:
 			return fmt.Errorf("another host named %s is running at %s; give this one its own name and address", name, a.addr)
 		default:
