@@ -136,13 +136,16 @@ func TestNewClusterExplainsAFailedVerifyTest(t *testing.T) {
 	h.declare(fmt.Sprintf(`{"domains": [{"name": "a.test", "kind": "relay", "next_hop": "smtp://%s", "verify": true}]}`, freeAddr(t)), 0)
 	h.awaitSettingsProblem(0, "this new cluster accepts no mail")
 	h.awaitSettingsProblem(0, "turn verify off")
+	h.members[0].faults.Update() // the file was missing at startup
 
 	client := api.NewClient(h.configs[0].Socket)
 	defer client.Close()
-	h.until("the advice repeats the test, and doesn't mention config check", func() bool {
-		var st api.Status
-		err := client.Get(h.ctx, "/v1/status", nil, &st)
-		advice := fmt.Sprint(st.Actions)
-		return err == nil && strings.Contains(advice, "directory import --dry-run") && !strings.Contains(advice, "config check")
-	})
+	var st api.Status
+	if err := client.Get(h.ctx, "/v1/status", nil, &st); err != nil {
+		t.Fatal(err)
+	}
+	advice := fmt.Sprint(st.Actions)
+	if !strings.Contains(advice, "directory import --dry-run") || strings.Contains(advice, "config check") {
+		t.Errorf("got advice %s", advice)
+	}
 }

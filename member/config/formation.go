@@ -154,7 +154,8 @@ func (c *Cluster) checkMembers() error {
 	case c.JoinSecretFile == "":
 		return errors.New("cluster.join-secret-file: required by cluster.members; create the secret with: openssl rand -hex 32")
 	case c.Witness != "" && c.Members.Find(c.Witness) == "":
-		return fmt.Errorf("cluster.witness: %q is not in cluster.members; set it to one of %s", c.Witness, strings.Join(c.MemberNames(), ", "))
+		return fmt.Errorf("cluster.witness: %q is not in cluster.members; set it to one of %s",
+			c.Witness, strings.Join(c.MemberNames(), ", "))
 	}
 
 	owners := map[string]string{} // by the key of a name or an address

@@ -54,7 +54,7 @@ func TestUnusableListIsExplained(t *testing.T) {
 		{"mx2", `mx4 = "[2001:DB8:0::3]:8025"`, "another member, mx3,"},
 		{"mx2", `mx4 = "a.test:1";mx5 = "A.test.:1"`, "another member, mx4,"},
 		{"mx2", `mx1 = "2001:db8::1:8025"`, "[2001:db8::11]:8025"},
-		{"mx2", `mx1 = "0.0.0.0:8025"`, "must be host:port"},
+		{"mx2", `mx1 = "[::]:8025"`, "must be host:port"},
 		{"mx2", `mx1 = "mx1:80250"`, "must be host:port"},
 		{"mx2", `mx1 = "mx1 :8025"`, "must be host:port"},
 		{"mx2", `mx1 = "tcp://mx1"`, "must be host:port"},
@@ -91,7 +91,7 @@ func TestCheckStartup(t *testing.T) {
 		local:                                           "",
 		local + "smtp.listen = '127.0.0.2:8025'":        "",
 		local + "smtp.listen = ':8025'":                 "port 8025 is used twice",
-		local + "http.listen = '0.0.0.0:2525'":          "port 2525 is used twice",
+		local + "http.listen = '[::]:2525'":             "port 2525 is used twice",
 		local + "http.listen = ':81250'":                "up to 65535",
 		local + "hostname = 'mx 1'":                     "without spaces",
 		local + "cluster.advertise = 'mx1:'":            "cluster.advertise",
@@ -111,13 +111,13 @@ func TestCheckStartup(t *testing.T) {
 }
 
 func TestOwnNameThatResolvesToLoopback(t *testing.T) {
-	for listen, isReachable := range map[string]bool{"": true, ":8025": true, "192.0.2.1:8025": false, "localhost:8025": false} {
-		c, err := parseOn(t, "mx1", "cluster.members.mx1 = 'localhost:8025'\ncluster.listen = '"+listen+"'")
+	for listen, isReachable := range map[string]bool{`""`: true, `":8025"`: true, `"192.0.2.1:8025"`: false, `"localhost:8025"`: false} {
+		c, err := parseOn(t, "mx1", "cluster.members.mx1 = 'localhost:8025'\ncluster.listen = "+listen)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := c.checkLoopback(); (err == nil) != isReachable {
-			t.Errorf("listening on %q: got %v", listen, err)
+			t.Errorf("listening on %s: got %v", listen, err)
 		}
 	}
 }

@@ -244,7 +244,9 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 	}
 
 	for _, m := range settings.Members {
-		isExpected := slices.ContainsFunc(s, func(a answer) bool { return tables.SameName(a.name, m.Name) || a.report.Member == m.ID })
+		isExpected := slices.ContainsFunc(s, func(a answer) bool {
+			return tables.SameName(a.name, m.Name) || a.report.Member == m.ID
+		})
 		if !isExpected && settings.IsVoter(m.ID) && !m.Leaving && !m.IsRetired() {
 			remove := phrase.ShellCommand("mailraft boundary remove", m.Name)
 			p := mail.Problemf("unexpected-voter", "", "is a voter, but isn't in cluster.members; list it there, or remove it").
