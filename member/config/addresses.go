@@ -16,9 +16,15 @@ import (
 // its ports or joining the others. Loading doesn't check this, since it depends on
 // the host and its resolver, and a member should start wherever it can.
 func (c *Config) CheckStartup() error {
-	if _, ok := addressKey(c.Cluster.Advertise); !ok {
-		return fmt.Errorf("cluster.advertise: %q: must be host:port that the other members can reach", c.Cluster.Advertise)
+	for _, name := range c.Cluster.MemberNames() {
+		if _, ok := addressKey(c.Cluster.Members[name]); !ok {
+			return newAddressError("cluster.members."+name, c.Cluster.Members[name])
+		}
 	}
+	if _, ok := addressKey(c.Cluster.Advertise); !ok {
+		return newAddressError("cluster.advertise", c.Cluster.Advertise)
+	}
+
 	if strings.Contains(c.Hostname, " ") || strings.ContainsFunc(c.Hostname, mail.IsControl) {
 		return fmt.Errorf("hostname: %q: must be a name without spaces, such as mx1.example.org", c.Hostname)
 	}

@@ -160,14 +160,14 @@ func (c *Cluster) checkMembers() error {
 
 	owners := map[string]string{} // by the key of a name or an address
 	for _, name := range c.MemberNames() {
-		addr, isValid := addressKey(c.Members[name])
+		host, port, err := net.SplitHostPort(c.Members[name])
+		addr, _ := addressKey(c.Members[name]) // CheckStartup is stricter
 		other := cmp.Or(owners[hostKey(name)], owners[addr])
 		switch {
 		case hostKey(name) == "" || !mail.IsSafeName(name):
 			return fmt.Errorf("cluster.members: %q: must be a single word of letters, digits, dots, hyphens and underscores", name)
-		case !isValid:
-			return fmt.Errorf("cluster.members.%s: %q: must be host:port that the other members can reach, "+
-				"such as 192.0.2.11:8025, [2001:db8::11]:8025 or mx1.example.org:8025", name, c.Members[name])
+		case err != nil || host == "" || port == "" || port == "0":
+			return newAddressError("cluster.members."+name, c.Members[name])
 		case other != "":
 			return fmt.Errorf("cluster.members.%s: another member, %s, has the same name or address, ignoring case; "+
 				"remove or correct one of them", name, other)

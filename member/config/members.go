@@ -95,3 +95,8 @@ func addressKey(addr string) (key string, ok bool) {
 	}
 	return fmt.Sprint(hostKey(host), " ", port), port != 0 && host != "" && mail.IsSafeName(host)
 }
+
+func newAddressError(key, addr string) error {
+	return fmt.Errorf("%s: %q: must be host:port that the other members can reach, "+
+		"such as 192.0.2.11:8025, [2001:db8::11]:8025 or mx1.example.org:8025", key, addr)
+}

@@ -59,7 +59,10 @@ func TestUnusableListIsExplained(t *testing.T) {
 		{"mx2", `mx1 = "mx1 :8025"`, "must be host:port"},
 		{"mx2", `mx1 = "tcp://mx1"`, "must be host:port"},
 	} {
-		_, err := parseOn(t, tt.hostname, "cluster.members."+strings.ReplaceAll(tt.entries, ";", "\ncluster.members."))
+		c, err := parseOn(t, tt.hostname, "cluster.members."+strings.ReplaceAll(tt.entries, ";", "\ncluster.members."))
+		if err == nil {
+			err = c.CheckStartup()
+		}
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%+v: got %v", tt, err)
 		}

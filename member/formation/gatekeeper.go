@@ -214,7 +214,9 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 
 	for _, a := range s {
 		// The survey may be from just before the host joined.
-		isUp := slices.ContainsFunc(settings.Members, func(m tables.Member) bool { return m.InService() && tables.SameName(m.Name, a.name) })
+		isUp := slices.ContainsFunc(settings.Members, func(m tables.Member) bool {
+			return m.InService() && tables.SameName(m.Name, a.name)
+		})
 		member := settings.Member(a.report.Member)
 		var kind, text string
 		switch r := a.report; {
