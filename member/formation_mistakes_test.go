@@ -145,7 +145,7 @@ func TestNewClusterExplainsAFailedVerifyTest(t *testing.T) {
 		t.Fatal(err)
 	}
 	advice := fmt.Sprint(st.Actions)
-	if !strings.Contains(advice, "directory import --dry-run") || strings.Contains(advice, "config check") {
+	if !strings.Contains(advice, "directory import --dry-run") || strings.Contains(advice, "mailraft status") {
 		t.Errorf("got advice %s", advice)
 	}
 }

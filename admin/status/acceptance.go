@@ -146,6 +146,8 @@ func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Ch
 		p.fixes = append(p.fixes, e.adviseFullDisk(e.processOf(m))...)
 	case causedByOtherDisk && !p.critical:
 		return // the member whose disk is full gets its own problem, with a fix
+	case c.Name == api.CheckSettings:
+		// The leader, or the member with an unusable file, reports the cause and its fix.
 	case c.Command != "":
 		p.fixes = append(p.fixes, e.processOf(m).adviseRunning("Show details", c.Command))
 	default:
