@@ -2,6 +2,7 @@ package smtpd
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -41,9 +42,10 @@ func qualifyAddresses(name, field, domain string) string {
 	if !isBalanced {
 		return field
 	}
-	// There's almost never more than one author, so in "Doe, John <j@example.org>"
-	// we take Doe to be a part of the name.
-	needsBrackets := name == "from" && strings.Contains(masked, "<")
+	// These fields almost never have more than one address, so in
+	// "Doe, John <j@example.org>" we take Doe to be a part of the name.
+	isSingle := slices.Contains([]string{"from", "sender", "reply-to"}, strings.TrimPrefix(name, "resent-"))
+	needsBrackets := isSingle && strings.Contains(masked, "<")
 
 	var out strings.Builder
 	copied := 0

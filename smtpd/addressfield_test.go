@@ -24,6 +24,8 @@ var qualifiedFields = []string{
 	`To: "root`,
 	"To: root (Cron",
 	"From: Doe, John <john@b.example>",
+	"Reply-To: Doe, John <john@b.example>",
+	"Resent-Sender: Doe, John <john§>",
 	"From: a@b.example, root§",
 	"From: a@b.example, Cron <root§>",
 }

@@ -140,7 +140,7 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	if cl != nil {
 		args = append(args, "session", cl.sessionID, "remote", cl.ipText, "sender", cl.sender())
 	}
-	if cl != nil && cl.inRelayNetwork && !c.IsLenient && isCarelessness(c, e) {
+	if cl != nil && cl.inRelayNetwork && !c.IsLenient && isCarelessness(c, stage, e) {
 		args = append(args, "hint", "to accept such mail from a device, set lenient-relay-networks = true in its [[smtp.listener]]")
 	}
 	s.log.Info("rejected", args...)
@@ -151,10 +151,12 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 }
 
 // isCarelessness reports whether Listener.Lenient could have prevented rejection e.
-func isCarelessness(c *wire.Conn, e *reply.Entry) bool {
+func isCarelessness(c *wire.Conn, stage string, e *reply.Entry) bool {
 	switch e {
-	case reply.EarlyTalker, reply.Unsynchronized, reply.CommandFraming, reply.EHLORequired:
+	case reply.EarlyTalker, reply.Unsynchronized, reply.CommandFraming:
 		return true
+	case reply.EHLORequired:
+		return stage == wire.StageMail
 	case reply.MessageTimeout, reply.ConnectionLost:
 		return c.SawLenientEnd && !c.IsForwarded
 	}

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+
+	"mailraft/internal/mail/reply"
 )
 
 const (
@@ -85,9 +87,17 @@ func TestImplicitTLSOnPlaintextPortIsLogged(t *testing.T) {
 	for _, writes := range [][]string{{clientHello}, {"", clientHello}, {"", clientHello + "\n"}, {oldClientHello}, {"", oldClientHello}} {
 		for _, isLenient := range []bool{false, true} {
 			_, log := runDevice(t, isLenient, "192.0.2.1", writes)
-			if !strings.Contains(log, "TLS handshake failed") || !strings.Contains(log, "implicit") || strings.Contains(log, "lenient") {
+			if !strings.Contains(log, "TLS handshake failed") || strings.Contains(log, "lenient") ||
+				!strings.Contains(log, reply.UnexpectedHandshake.Text) {
 				t.Errorf("%q: log:\n%s", writes, log)
 			}
 		}
+	}
+}
+
+func TestHTTPRequestIsNotTakenForADevice(t *testing.T) {
+	request := "POST /auth HTTP/1.1\r\nHost: relay.example\r\n\r\n" + deviceScript
+	if got, log := runDevice(t, true, "192.0.2.1", []string{request}); len(got) != 0 {
+		t.Errorf("got %+v; log:\n%s", got, log)
 	}
 }

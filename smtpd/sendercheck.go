@@ -1,6 +1,8 @@
 package smtpd
 
 import (
+	"bytes"
+	"cmp"
 	"slices"
 	"strings"
 	"sync"
@@ -55,22 +57,48 @@ func (s *session) checkAuthors(h *headerParser, e headerEdit) error {
 		return nil
 	}
 
-	allGrants := sync.OnceValue(s.srv.allGrants)
+	isForbidden := s.forbiddenAuthors()
 	for _, name := range authorFields {
 		if h.fieldSize(name) > maxAddressText {
 			return reply.AuthorTooLong.Reply(name)
 		}
 		for _, a := range editedAddresses(h, e, name, s.srv.cfg.DefaultDomain) {
-			isNullAuthor := s.tx.env.ReversePath == "" && a.String() == s.srv.nullAuthor()
-			if isNullAuthor || s.srv.maySendAs(s.client, a) {
-				continue
-			}
-			if s.srv.cfg.IsOurDomain(a.Domain) || s.srv.isGranted(allGrants(), a) || s.srv.isGranted(allGrants(), withoutDetail(a)) {
+			if isForbidden(a) {
 				return reply.AuthorDenied.Reply(a, name)
 			}
 		}
 	}
 	return nil
+}
+
+// forbiddenAuthors returns a function that reports whether an address is ours,
+// but not the client's to use.
+func (s *session) forbiddenAuthors() func(mail.Address) bool {
+	allGrants := sync.OnceValue(func() []string { return s.srv.allGrants(*s.client.user) })
+	return func(a mail.Address) bool {
+		isNullAuthor := s.tx.env.ReversePath == "" && a.String() == s.srv.nullAuthor()
+		if isNullAuthor || s.srv.maySendAs(s.client, a) {
+			return false
+		}
+		return s.srv.cfg.IsOurDomain(a.Domain) || s.srv.isGranted(allGrants(), a) || s.srv.isGranted(allGrants(), withoutDetail(a))
+	}
+}
+
+// permittedAuthor returns the author that we've completed, unless the client may
+// not use that address. Cron's "root" or a device's name isn't meant to be anyone
+// else's address, so it then becomes the envelope sender's name.
+func (s *session) permittedAuthor(author mailbox) mailbox {
+	if a, err := mail.ParseAddress(author.address); err == nil && s.forbiddenAuthors()(a) {
+		return mailbox{name: cmp.Or(author.name, a.Local), address: s.tx.env.OriginalSender()}
+	}
+	return author
+}
+
+// hasForbiddenLocalSender reports whether the Sender field only names a local
+// account, such as www-data, whose completed address the client may not use.
+func (s *session) hasForbiddenLocalSender(h *headerParser) bool {
+	isQualified := bytes.Contains(slices.Concat(h.addressText["sender"]...), []byte("@"))
+	return !isQualified && slices.ContainsFunc(editedAddresses(h, headerEdit{}, "Sender", s.srv.cfg.DefaultDomain), s.forbiddenAuthors())
 }
 
 // editedAddresses returns the addresses in the fields with the given name, once
@@ -108,12 +136,17 @@ func (s *session) routedAuthor(h *headerParser) string {
 	return a.String()
 }
 
-// allGrants returns the grants of all users, if they can be listed.
-func (s *Server) allGrants() (grants []string) {
-	if lister, ok := s.cfg.Users.(UserLister); ok {
-		for _, u := range lister.All() {
-			grants = append(grants, s.grantsOf(u)...)
-		}
+// allGrants returns the grants of all users. If they can't be listed, we assume
+// that any address in u's own domain may be someone's.
+func (s *Server) allGrants(u users.User) (grants []string) {
+	lister, ok := s.cfg.Users.(UserLister)
+	if !ok {
+		_, domain, _ := strings.CutLast(s.addressOf(u), "@")
+		return []string{s.cfg.SenderKey("@" + domain)}
+	}
+
+	for _, other := range lister.All() {
+		grants = append(grants, s.grantsOf(other)...)
 	}
 	return grants
 }

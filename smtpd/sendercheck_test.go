@@ -6,13 +6,17 @@ import (
 	"testing"
 
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
 )
 
 // logInAsAnna starts a submission listener based on l, and logs in.
-func logInAsAnna(t *testing.T, q *queue, l Listener) *peer {
+func logInAsAnna(t *testing.T, q *queue, l Listener, tune ...func(*Config)) *peer {
 	t.Helper()
 	cfg := testConfig(q)
+	for _, f := range tune {
+		f(&cfg)
+	}
 	cfg.Limits.MaxErrors, cfg.Limits.MaxCommands = -1, -1
 	cfg.IsOwnAddress = func(user, a mail.Address) bool {
 		return withoutDetail(a) == user && a.Local != "sales+taken" || user.Local == "anna" && a.String() == "alias@example.org"
@@ -52,22 +56,19 @@ func TestAuthorCheck(t *testing.T) {
 		"From: visitor@far.example\r\nSender: anna@example.org\r\nReply-To: boss@example.org\r\nTo: boss",
 		"From: carl@unlisted.example",
 		`From: "boss@example.org" <anna@example.org>`,
-		"From: Doe, Anna <anna@example.org>",
+		"From: Doe, Anna <anna@example.org>\r\nSender: Doe, Anna <anna@example.org>",
 		"From: J\xfcrgen [test] <anna@example.org>",
 		"From: 'anna@example.org' <anna@example.org>",
 	}
 	denied := []string{
 		"From: boss@example.org",
 		"fROM :\r\n Boss\r\n <BOSS@EXAMPLE.ORG>",
-		"From: boss",
-		"From: Boss <boss>",
 		"From: anna@example.org, boss@example.org",
 		"From: anna@example.org, boss",
 		"From: anna@example.org\r\nFrom: boss@example.org",
 		"From: anna@example.org\r\nFrom: Boss <boss>\r\nDKIM-Signature: b=x",
 		"From: team: anna@example.org, boss@example.org;",
 		"From: anna@example.org\r\nSender: boss@example.org",
-		"From: anna@example.org\r\nSender: boss",
 		"From: anna@example.org\r\nResent-From: boss@example.org",
 		"From: sales+taken@example.org",
 		"From: bob@unlisted.example",
@@ -108,6 +109,39 @@ func TestAuthorCheck(t *testing.T) {
 			if n := len(q.take()); n != len(allowed) {
 				t.Errorf("%s, <%s>: %d messages queued, want %d", route, sender, n, len(allowed))
 			}
+		}
+	}
+}
+
+func TestLocalAccountIsNotTakenForAColleague(t *testing.T) {
+	for header, want := range map[string]string{
+		"From: root (Cron Daemon)":                   `From: "Cron Daemon" <anna@example.org>`,
+		"From: Scanner":                              `From: "Scanner" <anna@example.org>`,
+		"From: Boss <boss>":                          `From: "Boss" <anna@example.org>`,
+		"From: anna@example.org\r\nSender: www-data": "From: anna@example.org",
+	} {
+		q := &queue{}
+		if got := logInAsAnna(t, q, Listener{SenderCheck: true}).submit("anna@example.org", header, false); !strings.HasPrefix(got, "250") {
+			t.Fatalf("%q: got %q", header, got)
+		}
+		text, err := q.take()[0].delivered()
+		got, _, _ := strings.Cut(text, "\r\n\r\n")
+		if err != nil || !strings.Contains(got, want) || strings.Count(got, "From:") != 1 || strings.Contains(got, "Sender:") {
+			t.Errorf("%q became %q, want only %s", header, got, want)
+		}
+	}
+}
+
+func TestOwnDomainIsOursIfUsersCannotBeListed(t *testing.T) {
+	q := &queue{}
+	p := logInAsAnna(t, q, Listener{SenderCheck: true}, func(c *Config) { c.Users, c.DefaultDomain = struct{ Users }{q}, "site.example" })
+	for from, want := range map[string]string{
+		"boss@site.example":                 reply.AuthorDenied.Reply("boss@site.example", "From").String(),
+		strings.Repeat(" ", maxAddressText): reply.AuthorTooLong.Reply("From").String(),
+		"visitor@far.example":               "250",
+	} {
+		if got := p.submit("anna@site.example", "From: "+from+" (x)", false); !strings.HasPrefix(got, want) {
+			t.Errorf("%.40q: got %q, want %q", from, got, want)
 		}
 	}
 }

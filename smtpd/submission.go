@@ -104,12 +104,13 @@ func (s *session) editHeader(h *headerParser) (e headerEdit) {
 			e.set("Reply-To", author.String())
 		}
 	case needsRepair:
+		author = s.permittedAuthor(author)
 		if author.address == "" {
 			author.address = s.srv.nullAuthor()
 		}
 		e.set("From", author.String())
 	}
-	if shared != "" && h.fieldSize("Sender") > 0 { // providers check this address too
+	if h.fieldSize("Sender") > 0 && (shared != "" || s.hasForbiddenLocalSender(h)) { // providers check this address too
 		e.removed = append(e.removed, "Sender")
 	}
 

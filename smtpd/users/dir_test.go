@@ -165,7 +165,8 @@ func TestUnreadableFileIsRetried(t *testing.T) {
 		t.Skip("needs root")
 	}
 	dir := t.TempDir()
-	if err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.WriteFile(dir+"/bob", []byte("one"), 0)); err != nil {
+	err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.WriteFile(dir+"/bob", []byte("one"), 0))
+	if err != nil {
 		t.Fatal(err)
 	}
 
@@ -200,5 +201,15 @@ func TestMissingDirectorySaysThatOldPasswordsStillWork(t *testing.T) {
 	expectLogin(t, f, "anna", "one", nil)
 	if err := f.Check(); err == nil || !strings.Contains(err.Error(), "old passwords still work") {
 		t.Errorf("got error %v", err)
+	}
+}
+
+func TestCheckFailsIfNoPasswordFileIsReadable(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.Symlink("missing", dir+"/ann"); err != nil {
+		t.Fatal(err)
+	}
+	if f := NewDir(dir, hclog.NewNullLogger()); f.Check() == nil || f.IsEmpty() {
+		t.Errorf("got %v, empty: %t", f.Check(), f.IsEmpty())
 	}
 }

@@ -153,6 +153,9 @@ func (f *File) Check() error {
 	if f.watch.Err != nil && len(f.entries) > 0 {
 		return fmt.Errorf("%w; until that's fixed, changes are ignored and the old passwords still work", f.watch.Err)
 	}
+	if f.watch.Err == nil && len(f.entries) == 0 && len(f.skipped.unreadable) > 0 {
+		return fmt.Errorf("no user can log in, because %s and any other password files are unreadable", f.skipped.unreadable[0])
+	}
 	return f.watch.Err
 }
 

@@ -181,6 +181,10 @@ func (c *Conn) dispatch(text string) error {
 			// If we continued, all of its clients would get the permissions of
 			// its address.
 			c.hangUp(reply.ProxyUnlisted.Reply())
+		case c.IsLenient && strings.Contains(arg, " HTTP/"):
+			// A web page or a webhook could make a trusted host send us commands in
+			// a request's body. Other connections are closed for not waiting.
+			c.hangUp(reply.Unsynchronized.Reply())
 		case verb == "XFORWARD" && c.cfg.MayForward(c.remote):
 			if !c.IsForwarded {
 				c.forwardCount = 0
