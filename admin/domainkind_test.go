@@ -161,6 +161,20 @@ func TestAliasDomainOfSomeoneElsesDomainWarns(t *testing.T) {
 	}
 }
 
+func TestSettingsFileStoresItsChoiceAfterTheUpgrade(t *testing.T) {
+	b := admintest.NewInFormat(t, 1)
+	s := declaredSite{Boundary: b, t: t, client: newClient(t, b)}
+	chosen := farDomain(api.Relay, providerHop)
+	chosen.AnyClient = true
+	s.mustApply(func(d *api.Document) { d.Domains = append(d.Domains, chosen) })
+
+	s.Must(command.KindUseFormat, command.UseFormat{Format: 2})
+	s.mustApply(func(d *api.Document) { d.Domains, d.Parameters = append(d.Domains, chosen), nil })
+	if s.asksForKind() {
+		t.Error("the note remains")
+	}
+}
+
 func TestDomainKindsInFormat1(t *testing.T) {
 	b := admintest.NewInFormat(t, 1)
 	s := declaredSite{Boundary: b, t: t, client: newClient(t, b)}

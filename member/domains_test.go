@@ -8,16 +8,21 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
+	"mailraft/internal/mail/reply"
 )
 
 func TestOnlyDomainsThatWeReceiveAreOurs(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{
 		{Name: "gateway.test", Kind: directory.Relay, NextHop: "smtp://127.0.0.1:1"},
+		{Name: "unconfirmed.test", Kind: directory.Relay, NextHop: directory.AnyMX},
 		{Name: "big.test", Kind: directory.Outgoing, NextHop: "smtp://127.0.0.1:1"},
 	}})
 
-	for domain, want := range map[string]bool{"Example.test": true, "gateway.test": true, "big.test": false, "other.test": false} {
+	for domain, want := range map[string]bool{
+		"Example.test": true, "gateway.test": true,
+		"big.test": false, "unconfirmed.test": false, "other.test": false,
+	} {
 		if got := h.members[0].queue.IsOurDomain(domain); got != want {
 			t.Errorf("%s: got %t, want %t", domain, got, want)
 		}
@@ -34,7 +39,7 @@ func TestEmptyDirectoryDefersMail(t *testing.T) {
 	if isReported() {
 		t.Error("a problem is reported before any mail has arrived")
 	}
-	if code := h.rcpt(0, "ann@example.test"); code != 451 || !isReported() {
+	if code := h.rcpt(0, "ann@example.test"); code != reply.NoDomains.Reply().Code || !isReported() {
 		t.Errorf("without domains: got %d, reported: %t", code, isReported())
 	}
 

@@ -39,6 +39,16 @@ func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
 		}
 	}
 
+	// Format 1 couldn't store AnyClient, so it may be missing although it's not new.
+	changedDomains := indexBy(changes.Domains, api.Domain.Key)
+	for _, x := range next.Domains {
+		_, isChanged := changedDomains[x.Key()]
+		if stored, _ := v.StoredDomain(x.Key()); x.AnyClient && !isChanged && stored.Kind == api.Relay && !stored.AnyClient {
+			stored.AnyClient = true
+			changes.Domains = append(changes.Domains, stored)
+		}
+	}
+
 	for name, value := range next.Parameters {
 		if was, ok := old.Parameters[name]; !ok || was != value {
 			changes.Parameters[name] = value

@@ -50,13 +50,15 @@ func (d *draft) guardOutlets(doc api.Document) {
 		old, _ := d.view.Domain(key)
 		next := domains[key]
 		outlet := findNewOutlet(old.Outlets(d.view.NextHop), next.Outlets(plannedHop), old.ChecksRecipients() && !next.ChecksRecipients())
-		if outlet == "" || next.AnyClient || requested[key].AnyClient || declared[key].Kind == api.Relay {
+		if outlet == "" || next.AnyClient || requested[key].AnyClient || declared[key].AnyClient {
 			continue
 		}
 
 		risk := fmt.Sprintf("domain %s: anyone who can connect could send mail for it through %s, in your name", next.Name, outlet)
 		_, isRequested := requested[key]
 		switch {
+		case declared[key].Kind == api.Relay:
+			d.Warnf(`%s; unless you receive mail for this domain, set its kind to "outgoing"`, risk)
 		case isRequested:
 			d.fail(ops.Domain, next.Name, api.Conflictf("%s; add --kind outgoing to route only your own clients' mail, "+
 				"or --kind relay if you receive mail for this domain", risk))

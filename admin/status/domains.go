@@ -12,17 +12,15 @@ import (
 
 // domainFacts holds the replicated state that this file needs.
 type domainFacts struct {
-	isEmpty bool
-	// unconfirmed names the relay domains that let strangers write to any address
-	// through an outlet, although nobody has chosen that.
-	unconfirmed []string
+	isEmpty     bool
+	unconfirmed []string // names of the relay domains that may be meant as outgoing
 	usesFormat2 bool
 }
 
 func loadDomainFacts(v *tables.View) domainFacts {
 	f := domainFacts{isEmpty: !v.HasDomains(), usesFormat2: v.Settings().Boundary.UsesFormat(2)}
 	for d := range v.Domains() {
-		if !d.AnyClient && !d.ChecksRecipients() && len(d.Outlets(v.NextHop)) > 0 {
+		if d.MayBeOutgoing(v.NextHop) {
 			f.unconfirmed = append(f.unconfirmed, d.Name)
 		}
 	}
@@ -35,22 +33,22 @@ const noDomains = "The directory has no domains, so all mail is deferred."
 // new cluster starts that way, so it's only a problem once a member reports that
 // mail is arriving.
 var awaitingDomains = api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: noDomains +
-	" Add one with: mailraft directory domain add"}
+	" Add one with: mailraft directory domain add DOMAIN"}
 
 // maxDomainNotes limits the notes on unconfirmed domains.
 const maxDomainNotes = 5
 
 // notes asks the administrator to choose the kind of each unconfirmed domain.
 func (f domainFacts) notes() (notes []string) {
-	steps := "mailraft directory domain set"
+	first := ""
 	if !f.usesFormat2 {
-		steps = "mailraft boundary finish-upgrade && " + steps
+		first = "mailraft boundary finish-upgrade && "
 	}
 
 	for _, name := range f.unconfirmed[:min(len(f.unconfirmed), maxDomainNotes)] {
 		notes = append(notes, fmt.Sprintf("Anyone can send mail for %s, and it leaves in your name. "+
 			"If it's someone else's domain, run: %s. If you receive its mail, use --kind relay instead.",
-			name, phrase.ShellCommand(steps, name, "--kind", "outgoing")))
+			name, first+phrase.ShellCommand("mailraft directory domain set", name, "--kind", "outgoing")))
 	}
 	if more := len(f.unconfirmed) - maxDomainNotes; more > 0 {
 		notes = append(notes, fmt.Sprintf("The same applies to %d more of the relay domains.", more))

@@ -142,6 +142,13 @@ func (d Domain) Outlets(hopAt func(Addr) (NextHop, bool)) (outlets []Addr) {
 // verification.
 func (d Domain) ChecksRecipients() bool { return d.ListedOnly || d.Verify }
 
+// MayBeOutgoing reports whether d is a relay domain that looks like someone
+// else's: strangers can reach any address through an outlet, and nobody has
+// confirmed that. Version 0.9.0 had no outgoing domains.
+func (d Domain) MayBeOutgoing(hopAt func(Addr) (NextHop, bool)) bool {
+	return !d.AnyClient && !d.ChecksRecipients() && len(d.Outlets(hopAt)) > 0
+}
+
 // CanListAddresses reports whether the directory can hold mailboxes and groups for d.
 func (d Domain) CanListAddresses() bool { return d.Kind == Accepted || d.ListedOnly }
 

@@ -261,7 +261,8 @@ func (q *Queue) IsOwnAddress(user, sender mail.Address, aliasSources ...string) 
 func (q *Queue) IsOurDomain(domain string) bool {
 	v := q.State.View()
 	defer v.Close()
-	return directory.IsInOwnDomain(v, mail.Address{Domain: domain})
+	d, _ := v.Domain(directory.DomainKey(domain))
+	return directory.IsInOwnDomain(v, mail.Address{Domain: domain}) && !d.MayBeOutgoing(v.NextHop)
 }
 
 // Report commits the results of delivery attempts and waits until this member
