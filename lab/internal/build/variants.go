@@ -63,7 +63,7 @@ var (
 	// metric test_own_heap_bytes: the live heap without Pebble's memtables and
 	// block caches.
 	HeapProfile = []Edit{
-		{"member/http.go", "!m.cfg.HTTP.Pprof", "false"},
+		{"member/http.go", "if m.cfg.HTTP.Pprof", "if true"},
 		{"admin/status/health.go", "reg.MustRegister(r.Metrics...)", "reg.MustRegister(r.Metrics...)\n\treg.MustRegister(ownHeap)"},
 		{"admin/status/testheap.go", "", heapFile},
 	}
