@@ -83,7 +83,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 
 	pos := t.currentPosition()
 	recorded := pos.LastMessage // all messages up to this ID have been recorded
-	if s.oldest < s.since { // a poll for failures won't ask again, so it can't wait for the records
+	if s.oldest < s.since {     // a poll for failures won't ask again, so it can't wait for the records
 		s.readOutcomes(max(pos.RecordedUntil, s.since), now, olderID(before, mail.NewID(recorded.Time()+1, 0, 0)))
 	}
 	// If the filter's states only apply to active (undelivered) messages, we
