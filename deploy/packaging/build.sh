@@ -83,7 +83,7 @@ for ARCH in $ARCHITECTURES; do
 	build_programs
 	copy_documents
 	copy_collection
-	cp $here/mailraft.service $here/mailraft-frontend.service $here/mailraft-console.service $here/mailraft-firewall.service $here/mailraft-haproxy.service $here/mailraft-reconcile-queue.service $here/mailraft-handover.service $here/mailraft-host.service $here/mailraft-import@.* $here/mailraft-restart.service $here/certbot-hook.sh $here/mailraft.toml $here/mailraft.bash $out/mailraft.8.gz $out/copyright docs/monitoring/* "$STAGE"
+	cp $here/mailraft.service $here/mailraft-frontend.service $here/mailraft-console.service $here/mailraft-firewall*.service $here/mailraft-haproxy.service $here/mailraft-reconcile-queue.service $here/mailraft-handover.service $here/mailraft-host.service $here/mailraft-import@.* $here/mailraft-restart.service $here/certbot-hook.sh $here/mailraft.toml $here/mailraft.bash $out/mailraft.8.gz $out/copyright docs/monitoring/* "$STAGE"
 	for format in $FORMATS; do
 		case $format in
 		tar.gz) pack "$name" >"$STAGE.tar.gz" ;;

@@ -30,6 +30,9 @@ contents:
   - src: ${STAGE}/mailraft-firewall.service
     dst: /usr/lib/systemd/system/mailraft-firewall.service
     expand: true
+  - src: ${STAGE}/mailraft-firewall-watch.service
+    dst: /usr/lib/systemd/system/mailraft-firewall-watch.service
+    expand: true
   - src: ${STAGE}/mailraft-haproxy.service
     dst: /usr/lib/systemd/system/mailraft-haproxy.service
     expand: true

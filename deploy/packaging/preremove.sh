@@ -11,9 +11,9 @@ if [ -e /etc/mailraft/haproxy.cfg ] || { [ -e /etc/mailraft/host.json ] && [ -d 
 	exit 1
 fi
 # Without mailraft-firewall, nothing would restrict Dovecot's LMTP port after the next boot.
-for rules in /etc/mailraft/firewall-dovecot-*.nft; do
+for rules in /etc/mailraft/firewall-dovecot-????????.nft; do
 	[ -e "$rules" ] || continue
 	echo "mailraft: Dovecot's LMTP port would be left open; run \"mailraft dovecot setup --undo\" first, or delete $rules if Dovecot is gone" >&2
 	exit 1
 done
-[ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-reconcile-queue mailraft mailraft-frontend mailraft-console mailraft-firewall
+[ ! -d /run/systemd/system ] || systemctl disable --now mailraft-host mailraft-reconcile-queue mailraft mailraft-frontend mailraft-console mailraft-firewall mailraft-firewall-watch

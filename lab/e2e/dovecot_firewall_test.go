@@ -68,7 +68,7 @@ func TestDovecotSetupRestrictsItsPorts(t *testing.T) {
 
 	// Load the rules as mailraft-firewall.service does at boot.
 	runCommand(t, "nft", "flush ruleset")
-	runCommand(t, "nft", `include "`+d.dir+`/mailraft/firewall*.nft"`)
+	runCommand(t, "nft", `include "`+d.dir+`/mailraft/firewall-dovecot-????????.nft"`)
 	expect(onlyPrivate, ports...)
 
 	setUp("--allow", "203.0.113.99,2001:db8::1/64")

@@ -99,7 +99,7 @@ func TestPackage(t *testing.T) {
 
 	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operations/cluster.md")
 	a.setUpDovecot("host3")
-	a.typeCommand("host3", "nft list ruleset | grep 'dport 24 reject'")
+	a.checkSetupRules("host3")
 	a.typeCommand("host3", "! dpkg --remove mailraft")
 	a.typeCommand("host3", "mailraft dovecot setup --undo && ! nft list ruleset | grep mailraft")
 	a.typeCommand("host3", "apt remove -y mailraft")
@@ -121,6 +121,22 @@ func (a *administrator) setUpDovecot(host string) {
 	if out := a.typeCommand(host, connect+"/run/dovecot/empty/mailraft-hook"); !strings.Contains(out, "Permission denied") {
 		a.t.Errorf("Anna could flood the hook's socket: %q", out)
 	}
+}
+
+// checkSetupRules checks that LMTP stays restricted whatever happens to nftables.
+func (a *administrator) checkSetupRules(host string) {
+	const hasRules = "nft list ruleset | grep 'dport 24 reject'"
+	const awaitRules = "for i in $(seq 30); do " + hasRules + " && break; sleep 1; done | grep ."
+	a.typeCommand(host, hasRules)
+
+	a.typeCommand(host, "echo 'table inet backup' >/etc/mailraft/firewall.old.nft")
+	a.typeCommand(host, "nft flush ruleset && systemctl restart mailraft-firewall && "+hasRules+" && ! nft list table inet backup")
+	a.typeCommand(host, "nft -f /etc/nftables.conf && "+awaitRules)
+	a.typeCommand(host, "systemctl start nftables && systemctl stop nftables && "+awaitRules)
+
+	debianHosts(a.t, "", "stop", host)
+	debianHosts(a.t, "", "start", host)
+	a.typeCommand(host, hasRules+" && systemctl is-active mailraft-firewall-watch")
 }
 
 // selectInbox succeeds if Anna can log in and select her inbox.

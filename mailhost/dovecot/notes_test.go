@@ -51,7 +51,7 @@ func TestCapabilitiesThatSetupCannotDetermineAreReported(t *testing.T) {
 	}
 }
 
-func TestListOpenedPorts(t *testing.T) {
+func TestListOpenPorts(t *testing.T) {
 	const ownLMTP = "service lmtp {; inet_listener own {; port = 24; }; inet_listener more {; port = 2424; }; }; "
 	for _, c := range []struct {
 		site, listen, ourListen string
@@ -68,7 +68,7 @@ func TestListOpenedPorts(t *testing.T) {
 	} {
 		s := &Setup{Options: Options{LMTPPort: 24, DoveadmPort: 12345, Listen: c.ourListen}, site: parseLines(c.site)}
 		s.siteServices = s.site
-		if got := s.ListOpenedPorts(c.listen); !slices.Equal(got, c.want) {
+		if got, _ := s.ListOpenPorts(c.listen); !slices.Equal(got, c.want) {
 			t.Errorf("%+v: got %v", c, got)
 		}
 	}

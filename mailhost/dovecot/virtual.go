@@ -65,7 +65,7 @@ func (l Layout) deleteVirtualIndex(ctx context.Context, user, folder string) err
 	if err != nil || !filepath.IsAbs(definition) {
 		return err
 	}
-	if _, err := system.Stat(filepath.Join(definition, "dovecot-virtual")); err != nil {
+	if info, err := system.Stat(filepath.Join(definition, "dovecot-virtual")); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
 

@@ -80,6 +80,10 @@ func (h *host) disconnect() error {
 	if keepsServing {
 		dovecotAction = []string{"restart", "dovecot"}
 	}
+	units := []string{config.ServiceName}
+	if !h.hasOtherSetupRules() {
+		units = append(units, firewallService)
+	}
 	// Take our files out of Postfix's queue directory and our settings out of
 	// Dovecot, then stop our remaining units and unload the firewall rules.
 	// Stopping handoverService only moves users to the other server if this one
@@ -87,7 +91,7 @@ func (h *host) disconnect() error {
 	err := runSteps(h.uninstallMirror, h.dovecot.Remove,
 		func() error { return h.runSystemctl("stop", handoverService) },
 		func() error { return h.runSystemctl(dovecotAction...) },
-		func() error { return h.runSystemctl("disable", "--now", config.ServiceName, firewallService) },
+		func() error { return h.runSystemctl(append([]string{"disable", "--now"}, units...)...) },
 		func() error { return h.unloadRules(pairRules) },
 		h.removeSetupRules)
 	if err != nil {

@@ -260,7 +260,8 @@ func (h *host) collectInternalPorts() error {
 	}
 
 	// Add any LMTP listeners of the site's that only our settings enable.
-	for _, number := range h.dovecot.ListOpenedPorts("*" /* listen */) {
+	opened, _ := h.dovecot.ListOpenPorts("*" /* listen */)
+	for _, number := range opened {
 		if !slices.ContainsFunc(ports, func(p internalPort) bool { return p.Number == number }) {
 			ports = append(ports, internalPort{Number: number})
 		}
@@ -310,10 +311,13 @@ func (h *host) loadRules(r ruleset, text string) error {
 }
 
 // restoreRules writes and loads old, the former contents of r's file. If old is
-// empty, it removes the file and the table. It does nothing in a dry run.
+// empty, it removes the file and the table. A dry run only notes a removal.
 func (h *host) restoreRules(r ruleset, old []byte) error {
 	switch {
-	case h.IsDryRun, len(old) == 0 && isMissing(r.file):
+	case len(old) == 0 && isMissing(r.file):
+		return nil
+	case h.IsDryRun:
+		h.noteChange(len(old) == 0)
 		return nil
 	case len(old) == 0:
 		return errors.Join(os.Remove(system.Path(r.file)), h.unloadRules(r))

@@ -48,7 +48,7 @@ func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) e
 	// this host, in which case there's nothing more to update. The same goes if
 	// server.Config names a Dovecot instance other than the default one.
 	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
-		return dovecotErr
+		return errors.Join(dovecotErr, warnAboutOpenPorts(ctx, SetupOptions{Dovecot: server, Out: screen}, setup))
 	}
 	h, err := loadHostOffline(ctx, setup)
 	if err != nil {

@@ -113,8 +113,8 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		syncConfig = nil
 	}
 	err = rules.restrict(setup, syncConfig)
-	// This is the second server of a new pair, so it may be a copy of the first.
-	if err == nil && setup.DoveadmPort != 0 && !wasPaired && o.Sync == nil && !o.IsDryRun {
+	// Either server of a new pair may be a copy of the other.
+	if err == nil && setup.DoveadmPort != 0 && !wasPaired && !o.IsDryRun {
 		err = setup.DeleteVirtualIndexes(ctx, o.Out)
 	}
 	if err == nil {

@@ -45,11 +45,14 @@ type setupFirewall struct {
 	listen   string   // the value assumed for Dovecot's listen setting
 	sources  []string // addresses and networks to admit
 
+	pairText string // the contents of pairRules, if they're for this instance
+
 	before, after []int // the ports to restrict before and after this run
+	shared        []int // the site's own listeners that we use; only in after with an explicit --allow
 }
 
-// setupRules returns the rules for a Dovecot instance. At boot, firewallService
-// loads every firewall*.nft in the directory of hostconfig.FirewallFile.
+// setupRules returns the rules for a Dovecot instance. The systemd units and
+// preremove.sh in deploy/packaging depend on the file's and the table's names.
 func setupRules(setup *dovecot.Setup) ruleset {
 	hash := sha256.Sum256([]byte(setup.Dir))
 	dir, name := filepath.Dir(hostconfig.FirewallFile), fmt.Sprintf("dovecot-%x", hash[:4])
@@ -69,11 +72,30 @@ func (o SetupOptions) newFirewall(ctx context.Context, setup *dovecot.Setup) (f 
 	// that a private one on loopback leaves the host's firewall alone.
 	if o.Dovecot.Config != "" {
 		f.listen, err = setup.Server().ReadSetting(ctx, "listen")
+	} else if text, readErr := system.ReadFile(pairRules.file); readErr == nil {
+		f.pairText = string(text)
 	}
 	if !setup.IsFirstRun() {
-		f.before = setup.ListOpenedPorts(f.listen)
+		f.before, _ = f.listPorts(setup)
 	}
 	return f, err
+}
+
+// listPorts is like [dovecot.Setup.ListOpenPorts], but omits the opened ports
+// that the pair's rules already restrict.
+func (f *setupFirewall) listPorts(setup *dovecot.Setup) (opened, shared []int) {
+	opened, shared = setup.ListOpenPorts(f.listen)
+	return slices.DeleteFunc(opened, func(port int) bool { return strings.Contains(f.pairText, fmt.Sprintf("tcp sport %d ", port)) }), shared
+}
+
+// warnAboutOpenPorts warns if setup has opened ports without rules, as it did in 0.9.0.
+func warnAboutOpenPorts(ctx context.Context, o SetupOptions, setup *dovecot.Setup) error {
+	f, err := o.newFirewall(ctx, setup)
+	if err == nil && len(f.before) > 0 && len(f.oldRules) == 0 && !slices.Contains(setup.Allow, allowAny) {
+		fmt.Fprintf(o.Out, "Warning: mailraft doesn't restrict ports %v, and LMTP has no authentication; "+
+			"rerun \"mailraft dovecot setup\", with --allow if members use public addresses.\n", f.before)
+	}
+	return err
 }
 
 // restrict loads rules for both the old ports and those in setup's new options.
@@ -86,7 +108,12 @@ func (f *setupFirewall) restrict(setup *dovecot.Setup, syncConfig *hostconfig.Sy
 	if err := f.chooseSources(setup.Allow, syncConfig); err != nil {
 		return err
 	}
-	if f.after = setup.ListOpenedPorts(f.listen); len(f.after) == 0 {
+
+	// The site's listeners may have other clients, so don't guess who they are.
+	if f.after, f.shared = f.listPorts(setup); len(setup.Allow) > 0 {
+		f.after = append(f.after, f.shared...)
+	}
+	if len(f.after) == 0 {
 		return nil
 	}
 
@@ -164,7 +191,7 @@ func (f *setupFirewall) finish() error {
 // rollBack restores the old rules once a failed setup's ports have closed.
 func (f *setupFirewall) rollBack() error {
 	current, _ := system.ReadFile(f.rules.file) // may not exist
-	if slices.Equal(current, f.oldRules) || !awaitClosed(without(f.after, f.before)) {
+	if slices.Equal(current, f.oldRules) || !awaitClosed(without(f.after, slices.Concat(f.before, f.shared))) {
 		return nil
 	}
 	f.h.ctx = context.WithoutCancel(f.h.ctx)
@@ -173,8 +200,14 @@ func (f *setupFirewall) rollBack() error {
 
 // printSummary tells the admin who can reach the ports.
 func (f *setupFirewall) printSummary(setup *dovecot.Setup) {
-	if slices.Equal(setup.Allow, []string{allowAny}) {
-		fmt.Fprintf(f.h.Out, "Restrict ports %v in your own firewall: LMTP has no authentication.\n", setup.ListOpenedPorts(f.listen))
+	switch open := slices.Concat(f.listPorts(setup)); {
+	case len(open) == 0 && f.pairText != "":
+		fmt.Fprintf(f.h.Out, "The pair's rules in %s restrict Dovecot's ports, regardless of --allow.\n", pairRules.file)
+	case len(open) > 0 && slices.Contains(setup.Allow, allowAny):
+		fmt.Fprintf(f.h.Out, "Restrict ports %v in your own firewall: LMTP has no authentication.\n", open)
+	case len(f.shared) > 0 && len(setup.Allow) == 0:
+		fmt.Fprintf(f.h.Out, "Warning: ports %v are unrestricted, because your own Dovecot configuration opens them. "+
+			"To restrict them, rerun this command with --allow.\n", f.shared)
 	}
 	if len(f.after) == 0 {
 		return
@@ -192,6 +225,13 @@ func (f *setupFirewall) printSummary(setup *dovecot.Setup) {
 // removeSetupRules removes the rules of "mailraft dovecot setup", if any. Its
 // ports must be closed, or covered by the rules in hostconfig.FirewallFile.
 func (h *host) removeSetupRules() error { return h.restoreRules(setupRules(h.dovecot), nil /* old */) }
+
+// hasOtherSetupRules reports whether another Dovecot instance needs firewallService.
+func (h *host) hasOtherSetupRules() bool {
+	pattern := filepath.Join(filepath.Dir(hostconfig.FirewallFile), "firewall-dovecot-????????.nft")
+	paths, _ := filepath.Glob(system.Path(pattern)) // only fails on an invalid pattern
+	return slices.ContainsFunc(paths, func(path string) bool { return path != system.Path(setupRules(h.dovecot).file) })
+}
 
 // awaitClosed reports whether all of ports are closed within closeTimeout.
 func awaitClosed(ports []int) bool {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -144,7 +145,16 @@ func TestOnlySetupAddsRules(t *testing.T) {
 	h.WriteFile("/etc/dovecot/mailraft/mailraft.conf", "# of an older version\n")
 	h.Changes = nil
 
-	h.Must(Reconfigure(t.Context(), doveadm.Server{}, io.Discard))
+	expectUpgradeWarning := func(want bool) {
+		t.Helper()
+		var out strings.Builder
+		h.Must(Reconfigure(t.Context(), doveadm.Server{}, &out))
+		if strings.Contains(out.String(), "doesn't restrict ports [24]") != want {
+			t.Errorf("want a warning: %t, got:\n%s", want, &out)
+		}
+	}
+
+	expectUpgradeWarning(true)
 	h.Must(SetUpDovecot(t.Context(), SetupOptions{Out: io.Discard, Edit: keepOptions, IsDryRun: true}))
 	if readSetupRules() != "" || strings.Contains(strings.Join(h.Changes, "\n"), "nft") {
 		t.Errorf("an upgrade or a dry run ran %q and wrote:\n%s", h.Changes, readSetupRules())
@@ -152,6 +162,58 @@ func TestOnlySetupAddsRules(t *testing.T) {
 
 	h.Must(setUpWith(t, keepOptions))
 	expectRules(t, "{ 24, } reject")
+	expectUpgradeWarning(false)
+
+	h.Must(setUpWith(t, func(o *dovecot.Options) { o.Allow = []string{"any"} }))
+	expectUpgradeWarning(false)
+}
+
+func TestSetupOnlyRestrictsTheSitesListenerWithAllow(t *testing.T) {
+	h := hosttest.New(t, hosttest.BaseSite)
+	for command, out := range h.Outputs {
+		if strings.HasPrefix(command, "doveconf") && strings.Contains(out, "service ") {
+			h.Outputs[command] += "service lmtp {\n  inet_listener lmtp {\n    port = 24\n  }\n}\n"
+		}
+	}
+	h.BusyPorts = []string{"24"} // the site's listener never closes
+	allow := func(o *dovecot.Options) { o.Allow = []string{"192.0.2.11"} }
+
+	var out strings.Builder
+	h.Must(SetUpDovecot(t.Context(), SetupOptions{Out: &out, Edit: keepOptions}))
+	if readSetupRules() != "" || !strings.Contains(out.String(), "ports [24] are unrestricted") {
+		t.Errorf("want a warning and no rules, got:\n%s%s", &out, readSetupRules())
+	}
+
+	h.Outputs["doveadm reload"] = "exit status 1\n"
+	if err := setUpWith(t, allow); err == nil {
+		t.Fatal("setup succeeded although Dovecot didn't reload")
+	}
+	expectRulesRemoved(t, h)
+
+	delete(h.Outputs, "doveadm reload")
+	h.Must(setUpWith(t, allow))
+	h.Must(setUpWith(t, keepOptions))
+	expectRules(t, "ip saddr 192.0.2.11 accept", "{ 24, } reject")
+
+	h.Must(UndoDovecotSetup(t.Context(), SetupOptions{Out: io.Discard}))
+	expectRulesRemoved(t, h)
+}
+
+func TestDisconnectKeepsTheFirewallServiceForAnotherInstance(t *testing.T) {
+	for file, wantDisabled := range map[string]bool{setupRulesFile: true, "/etc/mailraft/firewall-dovecot-0123abcd.nft": false} {
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			s := newJoinedServer(t, "a")
+			s.WriteFile(file, "# rules\n")
+			h, err := newHost(t.Context(), s.options)
+			s.Must(err)
+			s.options.Confirmations = []string{h.memberConfig.Values.Name}
+
+			s.Must(Disconnect(t.Context(), s.options))
+			if slices.Contains(s.Changes, "systemctl disable --now mailraft mailraft-firewall") != wantDisabled {
+				t.Errorf("want the service disabled: %t, but ran %q", wantDisabled, s.Changes)
+			}
+		})
+	}
 }
 
 func TestUndoRemovesSettingsAndRules(t *testing.T) {
@@ -176,17 +238,41 @@ func TestHostCommandsReplaceTheRulesOfSetup(t *testing.T) {
 	s.Must(Join(t.Context(), s.options))
 	expectRulesRemoved(t, s.Host)
 
-	// The pair's rules don't know about a port that setup opens later.
 	s.member.AddDatabase("b")
+	var out strings.Builder
+	s.Must(SetUpDovecot(t.Context(), SetupOptions{Out: &out, Edit: keepOptions}))
+	if readSetupRules() != "" || strings.Contains(out.String(), "rerun this command with --allow") {
+		t.Errorf("want the pair's rules to suffice, got:\n%s%s", &out, readSetupRules())
+	}
+
+	// The pair's rules don't know about a port that setup opens later.
 	s.Must(setUpWith(t, func(o *dovecot.Options) { o.LMTPPort = 2424 }))
-	expectRules(t, "ip saddr "+hosttest.PeerAddr+" accept", "{ 2424, 12345, 12346, } reject")
+	expectRules(t, "ip saddr "+hosttest.PeerAddr+" accept", "{ 2424, } reject")
 
 	s.Changes = nil
 	s.Must(ConfigureFirewall(t.Context(), s.options))
 	expectRulesRemoved(t, s.Host)
 }
 
-func TestJoinDeletesOnlyVirtualIndexes(t *testing.T) {
+func TestDryRunNotesTheRemovalOfSetupRules(t *testing.T) {
+	s := newJoinedServer(t, "a")
+	s.options.IsDryRun = true
+	h, err := newHost(t.Context(), s.options)
+	s.Must(err)
+	s.Must(h.loadDovecot())
+	if s.Must(h.removeSetupRules()); h.wouldChange {
+		t.Error("noted a change although there are no rules")
+	}
+
+	s.WriteFile(setupRulesFile, "# rules\n")
+	if s.Must(h.removeSetupRules()); !h.wouldChange || isMissing(setupRulesFile) {
+		t.Error("want the change noted, but not made")
+	}
+}
+
+// newCopiedServer returns a server on which anna has a virtual folder, All,
+// and a real one, Real. The other users' folders can't be listed.
+func newCopiedServer(t *testing.T) *testServer {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
 	s.Outputs["doveconf -aP"] += "namespace virtual {\nprefix = Virtual/\nlocation = virtual:/etc/virtual:INDEX=~/virtual\n}\n"
 	for user := range strings.FieldsSeq(s.Outputs["doveadm user *"]) {
@@ -196,10 +282,29 @@ func TestJoinDeletesOnlyVirtualIndexes(t *testing.T) {
 	s.Outputs["doveadm mailbox list -u anna@example.org -- Virtual/*"] = "Virtual/All\nVirtual/Real\n"
 	s.Outputs[path+"mailbox -- Virtual/All"], s.Outputs[path+"index -- Virtual/All"] = "/etc/virtual/All\n", "/home/anna/All\n"
 	s.Outputs[path+"mailbox -- Virtual/Real"] = "/home/anna/Real\n"
+	s.Outputs[path+"index -- Virtual/Real"] = "/home/anna/Real\n"
 	s.WriteFile("/etc/virtual/All/dovecot-virtual", "*\n  all\n")
 	s.WriteFile("/home/anna/All/dovecot.index.log", "copied")
 	s.WriteFile("/home/anna/Real/dovecot.index.log", "flags")
+	s.WriteFile("/home/anna/Real/dovecot-virtual/dovecot.index.log", "a subfolder with that name")
+	return s
+}
 
+func TestSetupWithPeerDeletesVirtualIndexes(t *testing.T) {
+	s := newCopiedServer(t)
+	errNoToken := errors.New("no token") // stops setup before it contacts a member
+	err := SetUpDovecot(t.Context(), SetupOptions{
+		Out: io.Discard, Edit: keepOptions, Secret: strings.Repeat("s", minSecretLen),
+		Sync:      &hostconfig.Sync{Peer: hosttest.PeerAddr + ":12345", IdentityDir: SyncIdentityDir},
+		ReadToken: func() (string, error) { return "", errNoToken },
+	})
+	if !errors.Is(err, errNoToken) || !isMissing("/home/anna/All/dovecot.index.log") {
+		t.Errorf("want the index deleted before the pair is formed, got %v and:\n%s", err, s.DescribeFiles("/home"))
+	}
+}
+
+func TestJoinDeletesOnlyVirtualIndexes(t *testing.T) {
+	s := newCopiedServer(t)
 	s.Must(Join(t.Context(), s.options))
 	if !isMissing("/home/anna/All/dovecot.index.log") || isMissing("/home/anna/Real/dovecot.index.log") {
 		t.Errorf("want only the real folder's index, got:\n%s", s.DescribeFiles("/home"))
