@@ -33,12 +33,13 @@ var csvColumns = map[string][]string{
 // the first column must contain the addresses.
 func (r *reader) readCSV(content []byte) {
 	// Keep the newlines of the rows above the table, so that line numbers stay correct.
-	start, separator := findTable(content)
+	start, separator := findTable(content, r.Domain != "")
 	newlines := bytes.Repeat([]byte("\n"), bytes.Count(content[:start], []byte("\n")))
 	c := newCSVReader(slices.Concat(newlines, content[start:]), separator)
 
 	var columns map[string]int // nil until the first row has been read
 	var header []string        // nil if the file has no header row
+	isFirstRow := true
 	for {
 		row, err := c.Read()
 		var syntax *csv.ParseError
@@ -70,18 +71,38 @@ func (r *reader) readCSV(content []byte) {
 			columns["address"] = 0
 		}
 
+		if strings.TrimSpace(strings.Join(row, "")) == "" {
+			continue
+		}
+		if mayBeRealHeader(columns, header, row, isFirstRow) {
+			r.fail("this row looks like a header; delete it or the title above it or, if it's a recipient, write its address in full")
+			return
+		}
 		r.addRow(columns, header, row)
+		isFirstRow = false
 	}
+}
+
+// mayBeRealHeader reports whether row, which is in the table's body, suggests
+// that a title was taken for the header or for the first recipient.
+func mayBeRealHeader(columns map[string]int, header, row []string, isFirstRow bool) bool {
+	if len(row) == 1 { // a title doesn't tell us the separator
+		row = strings.FieldsFunc(row[0], func(c rune) bool { return strings.ContainsRune(separators, c) })
+	}
+	i, isHeader := parseHeader(row)["address"]
+	if !isHeader || strings.Contains(strings.Join(row, ""), "@") {
+		return false
+	}
+
+	// "mail" is a common username, and any word can appear in the other columns.
+	namesSameColumn := i == columns["address"] && row[i] != "mail"
+	return namesSameColumn || len(row) > len(header) || isFirstRow && len(columns) == 1
 }
 
 // addRow adds the mailbox or group described by row. columns gives the index of
 // each known column, keyed as in csvColumns, and header is the header row, if
 // any.
 func (r *reader) addRow(columns map[string]int, header, row []string) {
-	if strings.TrimSpace(strings.Join(row, "")) == "" {
-		return
-	}
-
 	cells := map[string]string{}
 	unknownCells := slices.Clone(row)
 	for column, i := range columns {
@@ -191,6 +212,8 @@ func parseHeader(row []string) map[string]int {
 	return columns
 }
 
+const separators = ",;\t|"
+
 // maxTitleLines is how far into a file findTable looks.
 const maxTitleLines = 100
 
@@ -200,32 +223,39 @@ var fillerLine = regexp.MustCompile(`^("?sep=.*|#TYPE .*|[\s,;|"]*)\n$`)
 // findTable returns the offset of the table's first row, and its separator.
 //
 // The header is the row with an address column that comes before the addresses.
-// A title such as "Email" looks like one too, so we take the widest. Without a
-// header, we can't tell a title from a mistyped entry, and only skip filler.
-func findTable(content []byte) (start int, separator rune) {
+// A title such as "Email" looks like one too, so a better header replaces it, unless
+// that could drop a recipient. Without a header, we can't tell a title from a
+// mistyped entry, and only skip filler. readCSV reports the doubtful cases.
+func findTable(content []byte, allowsUsernames bool) (start int, separator rune) {
 	isAddress := func(cell string) bool {
 		a, err := mail.ParseAddress(strings.Trim(cell, " <>"))
 		return err == nil && a.Domain != ""
 	}
 
 	separator = ','
-	offset, headerWidth := 0, 0
+	offset := 0
+	var header map[string]int
 	for _, line := range bytes.SplitAfterN(content, []byte("\n"), maxTitleLines) {
-		for _, s := range ",;\t|" {
+		for _, s := range separators {
 			row, _ := newCSVReader(content[offset:], s).Read() // readCSV reports the errors that matter
-			_, isHeader := parseHeader(row)["address"]
-			width := len(slices.DeleteFunc(slices.Clone(row), func(cell string) bool { return cell == "" }))
+			columns := parseHeader(row)
+			_, isHeader := columns["address"]
+			isBetter := len(columns) > len(header) || len(columns) == len(header) && offset > start && !allowsUsernames
 
 			switch i := slices.IndexFunc(row, isAddress); {
-			case i >= 0 && headerWidth > 0:
+			case i >= 0 && header != nil:
 				return start, separator
 			case i == 0 && offset == start:
 				return start, s
-			case i < 0 && isHeader && width > headerWidth:
-				start, separator, headerWidth = offset, s, width
+			case i < 0 && isHeader && isBetter:
+				start, separator, header = offset, s, columns
 			}
 		}
 
+		row, _ := newCSVReader(line, separator).Read()
+		if i := header["address"]; header != nil && offset > start && i < len(row) && len(strings.Fields(row[i])) == 1 {
+			return start, separator // this may be a username
+		}
 		if offset == start && fillerLine.Match(line) {
 			start += len(line)
 		}

@@ -52,3 +52,39 @@ func TestLineEndsAndEncodings(t *testing.T) {
 		expectSameDocument(t, format, clean, bigEndian)
 	}
 }
+
+func TestTitleThatLooksLikeAHeaderOrARecipient(t *testing.T) {
+	for _, title := range []string{
+		"Service,Mail\n", "Mail,,\n", "Mail, all users, January 2027\n", "Email\n\n", "Export,Email,2027-01-05\n",
+		"Mail\nAs of today\n", "Mail\nConfidential\n", "admin@x.test\n", "admin@x.test,2027-01-05\n",
+	} {
+		for _, table := range []string{
+			"Email\nann@x.test\n", "mail\nann\n", "Name,Email\nAnn,ann@x.test\n", "Name;Email\nAnn;ann\n", "address,aliases\nann@x.test,\n",
+		} {
+			if title == "Mail\nConfidential\n" && table == "mail\nann\n" {
+				continue // a valid list of three usernames
+			}
+			for _, domain := range []string{"", "x.test"} {
+				o := Options{Format: CSV, Domain: domain}
+				got, want := Parse([]byte(title+table), o), Parse([]byte(table), o)
+				if !reflect.DeepEqual(got.Document, want.Document) && !strings.Contains(describe(got), "delete") {
+					t.Errorf("%q with domain %q: got\n%s", title+table, domain, describe(got))
+				}
+			}
+		}
+	}
+}
+
+func TestRowThatLooksLikeAHeaderDropsNothing(t *testing.T) {
+	for file, want := range map[string]string{
+		"address,aliases\nann,\nbob,\ninfo,mail,contact\ncy,c\n":   "line 4: this row looks like a header",
+		"address,aliases\ninfo,mail,contact\ncy@x.test,c\n":        "line 2: this row looks like a header",
+		"Email,Name\nann@x.test,Ann\nEmail,Name\nbob@x.test,Bob\n": "line 3: this row looks like a header",
+		"address,aliases\ninfo,mail\n":                             "2 info@x.test [mail@x.test]\n",
+		"address,department\nann,Sales\nbob,Mail\n":                "2 ann@x.test\n3 bob@x.test\n",
+	} {
+		if got := describe(Parse([]byte(file), Options{Format: CSV, Domain: "x.test"})); !strings.Contains(got, want) {
+			t.Errorf("%q: got\n%s", file, got)
+		}
+	}
+}
