@@ -177,3 +177,29 @@ func TestOnlyARemovalMakesAnAddressReused(t *testing.T) {
 		})
 	}
 }
+
+func TestForwardInTheFileThatListedTheMailbox(t *testing.T) {
+	const anna, bob = "anna@x.test anna@x.test\n", "bob@x.test bob@x.test\n"
+	for _, leaves := range []bool{false, true} {
+		s := newForwardingSite(t)
+		s.importAliases(anna+bob, false)
+		id := s.Accept(1, "shop@client.test", 1000, "anna@x.test")
+		s.importAliases(annaForwards+bob, false)
+		expectMailboxes(t, s.Boundary, "anna@x.test", "bob@x.test")
+		if change := s.importAliases(annaForwards+bob, false); change.Count != 0 {
+			t.Errorf("reimporting made %d changes", change.Count)
+		}
+		if leaves {
+			s.importAliases(bob, false)
+			expectMailboxes(t, s.Boundary, "anna@x.test")
+		}
+		s.importAliases(anna+bob, false)
+
+		v := s.View()
+		m, _ := v.Message(id)
+		if got := v.IsReused(m, "anna@x.test", false /* isSubaddress */); got != leaves {
+			t.Errorf("IsReused = %v, want %v", got, leaves)
+		}
+		v.Close()
+	}
+}

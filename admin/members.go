@@ -555,6 +555,13 @@ func planUpgradeFinish(p *plan, _ api.ChangeRequest) error {
 			return api.Conflictf("%s is not responding and may come back running the old version; start or remove it first", m.Name)
 		}
 	}
+
+	for g := range p.view.Groups() {
+		if !g.IncludesSelf() && !b.UsesFormat(2) {
+			p.Warn("import each recipient list again after the switch, or a user whose forwarding ends won't get their mailbox back")
+			break
+		}
+	}
 	p.AddItemAndStep(newItem(ops.Boundary, b.Name, ops.FinishUpgrade),
 		command.KindUseFormat, command.UseFormat{Format: b.NextFormat, At: p.now})
 	return nil

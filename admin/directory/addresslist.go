@@ -257,7 +257,12 @@ func (d *draft) importGroup(group api.AddressGroup, source string, docAddresses 
 // of failing.
 func (d *draft) makeRoomForForward(group api.AddressGroup, source string) bool {
 	m, exists := existingMailbox(d.view, group.Address)
-	if !exists || group.IncludesSelf() || !hasOtherSource(m.Sources, source) {
+	if !exists || group.IncludesSelf() {
+		return true
+	}
+	if !hasOtherSource(m.Sources, source) { // importAddresses removes it, but the forwarding may be temporary
+		m.Aliases = nil
+		d.hiddenChanges[m.Key()] = new(m.KeepSources(m))
 		return true
 	}
 

@@ -46,10 +46,11 @@ func (d *draft) hiddenMailbox(key string) *api.Mailbox {
 	return &hidden
 }
 
-// dropHiddenImports drops source from the hidden mailboxes that aren't in listed.
+// dropHiddenImports drops source from the hidden mailboxes whose address isn't in listed.
 func (d *draft) dropHiddenImports(source string, listed map[api.ObjectName]bool) {
 	for g := range d.view.Groups() {
-		if g.Mailbox == nil || listed[api.ObjectName{Kind: ops.Mailbox, Name: g.Key()}] {
+		isListed := listed[api.ObjectName{Kind: ops.Mailbox, Name: g.Key()}] || listed[api.ObjectName{Kind: ops.Group, Name: g.Key()}]
+		if g.Mailbox == nil || isListed {
 			continue
 		}
 		if m, isStillNeeded := g.Mailbox.DropImport(source); !isStillNeeded {
