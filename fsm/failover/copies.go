@@ -2,6 +2,7 @@ package failover
 
 import (
 	"cmp"
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -25,7 +26,7 @@ import (
 // immediately, which counts as its first activation.
 func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	c.Suspended = nil // only setSuspended may set this
-	if r := checkCopy(t, &e.Database, c); r != nil {
+	if r := checkCopy(t.Params(), t.Now(), &e.Database, c); r != nil {
 		return r
 	}
 	limitToSources(t, e, &c, 0 /* previous */)
@@ -53,7 +54,7 @@ func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
 	case !sameAddr && c.DataThrough == old.DataThrough: // the time was carried over from the old mail store
 		c.DataThrough = 0
 	}
-	if r := checkCopy(t, &e.Database, c); r != nil {
+	if r := checkCopy(t.Params(), t.Now(), &e.Database, c); r != nil {
 		return r
 	}
 	if c.Lag < old.Lag && c.Name != e.Active && c.Addr == old.Addr {
@@ -211,9 +212,22 @@ func checkDistinctAddresses(d *tables.Database) *mail.Reply {
 // maxLag is the maximum replay lag for a copy. Exchange has the same limit.
 const maxLag = 14 * params.Day
 
+// ValidateDatabase returns an error if no cluster would accept d's name, test
+// mailbox or copies. It ignores data-through times, as an import does.
+func ValidateDatabase(d tables.Database) error {
+	r := cmp.Or(checkDatabaseName(d.Name), checkTestMailbox(d.TestMailbox))
+	for _, c := range d.Copies {
+		c.DataThrough = 0
+		r = cmp.Or(r, checkCopy(params.Params{SafetyNetHoldTime: maxLag}, 0 /* now */, &d, c))
+	}
+	if r = cmp.Or(r, checkDistinctAddresses(&d)); r != nil {
+		return errors.New(r.Text)
+	}
+	return nil
+}
+
 // checkCopy validates a copy's settings.
-func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
-	p := t.Params()
+func checkCopy(p params.Params, now mail.Time, d *tables.Database, c tables.Copy) *mail.Reply {
 	switch lag := c.Lag.Std(); {
 	case c.Lag < 0 || c.Slack < 0 || c.DataThrough < 0:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: times must not be negative", c.Name, d.Name)
@@ -234,7 +248,7 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 	if r := checkIMAP(d, c); r != nil {
 		return r
 	}
-	return checkDataThrough(d.Name, c.Name, c.DataThrough, t.Now())
+	return checkDataThrough(d.Name, c.Name, c.DataThrough, now)
 }
 
 var (

@@ -29,9 +29,10 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 		return command.Outdated
 	case !ok && c.Op != ops.Put:
 		return command.Reject(550, "5.1.0", "database %q not found", c.Name)
-	case !ok && !databaseName.MatchString(c.Name):
-		return command.Reject(501, "5.5.4", "invalid database name %q: use 1 to 64 letters, digits, dots, hyphens or underscores", c.Name)
 	case !ok:
+		if r := checkDatabaseName(c.Name); r != nil {
+			return command.Result{Rejected: r}
+		}
 		d.Name = c.Name
 		// If the name has been used before, continue its activation numbers.
 		// Late delivery reports may still carry the old ones.
@@ -80,9 +81,18 @@ func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 // they're used in keys, queue names and paths.
 var databaseName = regexp.MustCompile(`^[\w.-]{1,64}$`)
 
-func isValidTestMailbox(address string) bool {
-	a, err := mail.ParseAddress(address)
-	return err == nil && a.Domain != ""
+func checkDatabaseName(name string) *mail.Reply {
+	if !databaseName.MatchString(name) {
+		return mail.Replyf(501, "5.5.4", "invalid database name %q: use 1 to 64 letters, digits, dots, hyphens or underscores", name)
+	}
+	return nil
+}
+
+func checkTestMailbox(address string) *mail.Reply {
+	if a, err := mail.ParseAddress(address); address != "" && (err != nil || a.Domain == "") {
+		return mail.Replyf(501, "5.1.3", "invalid test mailbox %q: expected an address such as mailraft-test@example.org", address)
+	}
+	return nil
 }
 
 // databaseEdit holds a database's pending changes and any warnings for the
@@ -139,8 +149,8 @@ func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.
 	// A nil setting in c leaves the current value unchanged.
 	e.Verify = *cmp.Or(c.Verify, &e.Verify)
 	e.TestMailbox = *cmp.Or(c.TestMailbox, &e.TestMailbox)
-	if e.TestMailbox != "" && !isValidTestMailbox(e.TestMailbox) {
-		return mail.Replyf(501, "5.1.3", "invalid test mailbox %q: expected an address such as mailraft-test@example.org", e.TestMailbox)
+	if r := checkTestMailbox(e.TestMailbox); r != nil {
+		return r
 	}
 	if r := removeCopies(e, c.RemoveCopies); r != nil {
 		return r

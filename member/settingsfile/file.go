@@ -17,6 +17,7 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/failover"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 )
@@ -66,7 +67,7 @@ func read(path string) ([]byte, error) {
 	return api.ToUTF8(content), err
 }
 
-// validate checks the syntax, the parameters and the routes.
+// validate checks everything that doesn't depend on the cluster's state.
 func validate(content []byte) error {
 	doc, err := api.ParseDocument(content)
 	if err != nil {
@@ -84,6 +85,22 @@ func validate(content []byte) error {
 	for _, x := range doc.NextHops {
 		if err := x.Validate(); err != nil {
 			return fmt.Errorf("next hop %s: %w", x.Address, err)
+		}
+	}
+	for _, x := range doc.Databases {
+		d := tables.Database{Name: x.Name, TestMailbox: *cmp.Or(x.TestMailbox, new("")), Copies: x.Copies}
+		if err := failover.ValidateDatabase(d); err != nil {
+			return err
+		}
+	}
+	for _, x := range doc.Mailboxes {
+		if err := (api.Mailbox{Address: x.Address, Database: x.Database, Aliases: x.Aliases}).Validate(); err != nil {
+			return fmt.Errorf("mailbox %s: %w", x.Address, err)
+		}
+	}
+	for _, x := range doc.Groups {
+		if err := (api.AddressGroup{Address: x.Address, Members: x.Members}).Validate(); err != nil {
+			return fmt.Errorf("group %s: %w", x.Address, err)
 		}
 	}
 	return nil

@@ -28,6 +28,14 @@ func TestCheck(t *testing.T) {
 		{`{"next_hops": [{"address": "host"}]}`, "next hop host"},
 		{`{"domains": [{"name": "*"}, {"name": "*"}]}`, "keep only one"},
 		{`{"databases": [{"name": "DB1"}, {"name": "db1"}]}`, "keep only one"},
+		{`{"databases": [{"name": "DB 1"}]}`, "invalid database name"},
+		{`{"databases": [{"name": "DB1", "test_mailbox": "ann"}]}`, "invalid test mailbox"},
+		{`{"databases": [{"name": "DB1", "copies": [{"name": "a", "address": "mbx1:24"}]}]}`, "must begin with lmtp://"},
+		{`{"mailboxes": [{"address": "ann@x.test", "aliases": ["a"]}]}`, "mailbox ann@x.test: aliases[0]"},
+		{`{"groups": [{"address": "all@x.test"}]}`, "at least one member"},
+		// Only the cluster can tell whether these are acceptable.
+		{`{"databases": [{"name": "DB1", "copies": [{"name": "a", "address": "lmtp://u:p@mbx1:24", "lag": "14d"}]}]}`, ""},
+		{`{"databases": [{"name": "DB1", "test_mailbox": ""}], "mailboxes": [{"address": "ann@x.test"}]}`, ""},
 		{"{}" + strings.Repeat(" ", maxSize), "larger than"},
 	} {
 		if err := os.WriteFile(path, []byte(c.content), 0o600); err != nil {
@@ -70,6 +78,10 @@ func TestContentHasNoByteOrderMark(t *testing.T) {
 func TestErrorsHidePasswords(t *testing.T) {
 	for _, format := range []string{
 		`{"next_hops": [{"address": %q}]}`,
+		`{"databases": [{"name": "D", "copies": [{"name": "a", "address": "x%s"}]}]}`,
+		`{"databases": [{"name": "D", "copies": [{"name": "a", "address": %q, "imap": "imap://other"}]}]}`,
+		`{"databases": [{"name": "D", "copies": [{"name": "a", "address": "lmtp://a:24", "imap": %q}]}]}`,
+		`{"databases": [{"name": "D", "copies": [{"name": "a", "address": %q}, {"name": "b", "address": %[1]q}]}]}`,
 		`{"domains": [{"name": "*", "kind": "relay", "next_hop": %q}]}`,
 		`{"parameters": {"notification-next-hop": %q}}`,
 		`{"next_hops": [{"address": %q}, {"address": %[1]q}]}`,
