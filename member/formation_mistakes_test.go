@@ -88,6 +88,45 @@ func TestMembersKeepTheirNamesIfTheListIsRespelled(t *testing.T) {
 	}
 }
 
+// newRespelledCluster forms a cluster, and then renames m4 to entry in its files.
+func newRespelledCluster(t *testing.T, entry string) (*formingCluster, *formingHost) {
+	c := newFormingCluster(t, 4)
+	h := c.hosts[3]
+	c.serve(c.hosts...)
+	c.awaitVoters(c.hosts...)
+	c.addMailboxes()
+	c.editConfig("members.m4 ", fmt.Sprintf("members.%q ", entry), c.hosts...)
+	c.editConfig(`name = "m4"`, fmt.Sprintf("name = %q", entry), h)
+	return c, h
+}
+
+func TestRemovedMemberStaysOutIfTheListIsRespelled(t *testing.T) {
+	c, h := newRespelledCluster(t, "m4.example.org")
+	c.post("/v1/members/m4/remove", &api.MemberRequest{})
+	c.awaitReason(h, "mailraft boundary readmit m4")
+
+	c.swapDisk(h, "empty")
+	c.serve(h)
+	c.awaitReason(h, "mailraft boundary readmit m4")
+
+	c.post("/v1/members/m4/readmit", &api.ChangeRequest{})
+	c.awaitVoters(c.hosts...)
+}
+
+func TestEmptyDiskReplacesItsMemberIfTheListIsRespelled(t *testing.T) {
+	c, h := newRespelledCluster(t, "m4.")
+	old := c.memberID(h)
+	c.swapDisk(h, "lost")
+	c.serve(h)
+	c.awaitVoters(c.hosts...)
+
+	v := c.hosts[0].member.Load().fsm.View()
+	defer v.Close()
+	if former, _ := v.FormerMember(old); former.Successor != c.memberID(h) || h.member.Load().id.Name != "m4" {
+		t.Errorf("got %+v, and a new member named %s", former, h.member.Load().id.Name)
+	}
+}
+
 func TestPlannedRemovalRaisesNoNotice(t *testing.T) {
 	c := newFormingCluster(t, 4)
 	c.serve(c.hosts...)

@@ -3,6 +3,7 @@ package boundary
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -56,6 +57,15 @@ func JoinWith(c config.Config, exchange enroll.ExchangeFunc) (*datadir.Identity,
 	resp, err := enroll.JoinWith(datadir.IdentityDir(c.Dir), request, exchange)
 	if err != nil {
 		return nil, err
+	}
+
+	// The cluster may know this host by another spelling of its name.
+	cert, err := x509.ParseCertificate(resp.Cert)
+	if err != nil {
+		return nil, err
+	}
+	if who, err := pki.IdentityOf(cert); err == nil && c.HasName(who.Name) {
+		id.Name = who.Name
 	}
 	id.Boundary = resp.Boundary
 	id.CAIndex = resp.Index

@@ -13,9 +13,18 @@ import (
 )
 
 // CheckStartup returns an error if a setting would keep this host from opening
-// its ports or joining the others. Loading doesn't check this, since it depends on
-// the host and its resolver, and a member should start wherever it can.
+// its ports. Loading doesn't check this, since it depends on the host and its
+// resolver, and a member should start wherever it can.
 func (c *Config) CheckStartup() error {
+	if len(c.Socket) >= len(syscall.RawSockaddrUnix{}.Path) {
+		return fmt.Errorf("socket: %s is too long for a Unix socket; set socket to a shorter path", c.Socket)
+	}
+	return cmp.Or(c.checkPorts(), checkLocal("cluster.listen", c.Cluster.Listen))
+}
+
+// CheckNewHost returns an error if this host's name or the cluster addresses are
+// unfit for a host that has yet to join. An existing member may work in spite of it.
+func (c *Config) CheckNewHost() error {
 	for _, name := range c.Cluster.MemberNames() {
 		if _, ok := addressKey(c.Cluster.Members[name]); !ok {
 			return newAddressError("cluster.members."+name, c.Cluster.Members[name])
@@ -28,10 +37,7 @@ func (c *Config) CheckStartup() error {
 	if strings.Contains(c.Hostname, " ") || strings.ContainsFunc(c.Hostname, mail.IsControl) {
 		return fmt.Errorf("hostname: %q: must be a name without spaces, such as mx1.example.org", c.Hostname)
 	}
-	if len(c.Socket) >= len(syscall.RawSockaddrUnix{}.Path) {
-		return fmt.Errorf("socket: %s is too long for a Unix socket; set socket to a shorter path", c.Socket)
-	}
-	return cmp.Or(c.checkPorts(), checkLocal("cluster.listen", c.Cluster.Listen), c.checkLoopback())
+	return c.checkLoopback()
 }
 
 // checkPorts returns an error if a listener's address is malformed, or collides with another's.

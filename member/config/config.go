@@ -65,8 +65,7 @@ type Config struct {
 	HasMoved   bool   `toml:"-"` // the file now has other cluster addresses for this member; see WithCurrentMembers
 	IsOutdated bool   `toml:"-"` // the file is now invalid, so the formation settings may be old; see WithCurrentMembers
 
-	file          string // path it was loaded from; empty in tests
-	isNameDerived bool   // Name comes from the system hostname
+	file string // path it was loaded from; empty in tests
 }
 
 // Cluster configures the cluster port, which carries traffic between members.

@@ -89,7 +89,8 @@ func (c *Config) WithCurrentMembers() Config {
 // HasName reports whether c is the configuration of the member that joined under
 // the given name, which the hostname or cluster.members may now spell differently.
 func (c *Config) HasName(name string) bool {
-	return hostKey(name) == hostKey(c.Name) || c.isNameDerived && isSameHost(name, c.Name)
+	isUnlisted := c.Cluster.FormsItself() && c.Cluster.Members.Find(name) == ""
+	return hostKey(name) == hostKey(c.Name) || isUnlisted && isSameHost(name, c.Name)
 }
 
 // completeFormation validates the formation settings, and derives the defaults
@@ -112,10 +113,9 @@ func (c *Config) completeFormation() error {
 		if err != nil {
 			return fmt.Errorf("name: not set, and the system hostname is unavailable: %w", err)
 		}
-		if c.Name, err = cl.Members.nameFor(hostname); err != nil {
+		if c.Name, err = cl.Members.nameFor(hostname, storedName(c.Dir)); err != nil {
 			return err
 		}
-		c.isNameDerived = true
 	}
 
 	// From here on, names are spelled as in the list.
@@ -161,7 +161,7 @@ func (c *Cluster) checkMembers() error {
 	owners := map[string]string{} // by the key of a name or an address
 	for _, name := range c.MemberNames() {
 		host, port, err := net.SplitHostPort(c.Members[name])
-		addr, _ := addressKey(c.Members[name]) // CheckStartup is stricter
+		addr, _ := addressKey(c.Members[name]) // CheckNewHost is stricter
 		other := cmp.Or(owners[hostKey(name)], owners[addr])
 		switch {
 		case hostKey(name) == "" || !mail.IsSafeName(name):

@@ -1,9 +1,15 @@
 package config
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -52,26 +58,42 @@ func (m Members) Find(name string) string {
 	return ""
 }
 
+// EntryFor returns the entry of the member that joined under the given name, which
+// may since have gained or lost a domain. It returns "" unless there's exactly one.
+func (m Members) EntryFor(name string) string {
+	if entries := m.matching(name); len(entries) == 1 {
+		return entries[0]
+	}
+	return m.Find(name)
+}
+
+func (m Members) matching(host string) []string {
+	return slices.DeleteFunc(slices.Collect(maps.Keys(m)), func(listed string) bool { return !isSameHost(listed, host) })
+}
+
 // nameFor returns the name of the entry for the given hostname or, if there's
-// none, the hostname's first label.
-func (m Members) nameFor(hostname string) (string, error) {
-	// The first label takes precedence, since members may already be named after it.
+// none, the hostname's first label. stored is the name that the host joined under, if any.
+func (m Members) nameFor(hostname, stored string) (string, error) {
 	label, _, _ := strings.Cut(hostname, ".")
-	if name := m.Find(label); name != "" {
+	entries := m.matching(hostname)
+	if name := m.Find(stored); slices.Contains(entries, name) {
 		return name, nil
 	}
 
-	name, matches := label, 0
-	for listed := range m {
-		if isSameHost(listed, hostname) {
-			name = listed
-			matches++
-		}
-	}
-	if matches > 1 {
+	name := m.EntryFor(hostname)
+	if name == "" && len(entries) > 1 {
 		return "", fmt.Errorf("cluster.members: several entries match the hostname %s; set name to this host's entry", hostname)
 	}
-	return name, nil
+	return cmp.Or(name, label), nil
+}
+
+// storedName returns the name in the data directory's identity, or "" if it can't
+// be read. Package datadir writes and verifies that file.
+func storedName(dir string) string {
+	var id struct{ Name string }
+	text, _ := os.ReadFile(filepath.Join(dir, "identity", "member.json"))
+	_ = json.Unmarshal(text, &id)
+	return id.Name
 }
 
 // hostKey returns the form of a hostname to use in comparisons.

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"cmp"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 )
@@ -61,7 +63,7 @@ func TestUnusableListIsExplained(t *testing.T) {
 	} {
 		c, err := parseOn(t, tt.hostname, "cluster.members."+strings.ReplaceAll(tt.entries, ";", "\ncluster.members."))
 		if err == nil {
-			err = c.CheckStartup()
+			err = c.CheckNewHost()
 		}
 		if err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%+v: got %v", tt, err)
@@ -79,7 +81,8 @@ func TestMemberKeepsItsStoredName(t *testing.T) {
 		{long, "mx1.example.org", true},
 		{long, "mx1.example.net", false},
 		{long, "mx2", false},
-		{long + "name = 'mx1.example.org'", "mx1", false},
+		{long + "name = 'mx1.example.org'", "mx1", true},
+		{"cluster.members.'mx1.example.org' = 'a:1'\ncluster.members.mx1 = 'b:1'", "mx1", false},
 		{"cluster.members.mx1 = '192.0.2.1:8025'", "mx1.example.org", true},
 	} {
 		if c, err := parseOn(t, "MX1.example.org", tt.lines); err != nil || c.HasName(tt.stored) != tt.want {
@@ -107,7 +110,7 @@ func TestCheckStartup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.CheckStartup(); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if err := cmp.Or(c.CheckStartup(), c.CheckNewHost()); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q for:\n%s", err, want, text)
 		}
 	}
@@ -121,6 +124,37 @@ func TestOwnNameThatResolvesToLoopback(t *testing.T) {
 		}
 		if err := c.checkLoopback(); (err == nil) != isReachable {
 			t.Errorf("listening on %s: got %v", listen, err)
+		}
+	}
+}
+
+func TestFullHostnameWinsUnlessANameIsStored(t *testing.T) {
+	members := Members{"mail": "a:1", "mail.site-b.org": "b:1"}
+	for _, tt := range []struct{ hostname, stored, want string }{
+		{"mail.site-b.org", "", "mail.site-b.org"},
+		{"mail.site-b.org", "mail", "mail"},
+		{"mail.site-a.org", "", "mail"},
+		{"mail.site-a.org", "mail.site-b.org", "mail"},
+		{"mail", "", "mail"},
+	} {
+		dir := t.TempDir()
+		if err := os.Mkdir(filepath.Join(dir, "identity"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, "identity", "member.json"), []byte(`{"name": "`+tt.stored+`"}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := members.nameFor(tt.hostname, storedName(dir)); got != tt.want || err != nil {
+			t.Errorf("%+v: got %q, %v", tt, got, err)
+		}
+	}
+}
+
+func TestEntryFor(t *testing.T) {
+	members := Members{"a": "", "a.x.test": "", "b.x.test": "", "b.y.test": "", "c.x.test": "", "d.": ""}
+	for name, want := range map[string]string{"a": "a", "a.x.test": "a.x.test", "b": "", "C": "c.x.test", "c.y.test": "", "d": "d."} {
+		if got := members.EntryFor(name); got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}
 }

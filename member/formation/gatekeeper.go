@@ -69,15 +69,19 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 	if err := g.Authority.CatchUp(catchUpCtx); err != nil {
 		return enroll.Response{}, fmt.Errorf("%s cannot reach a quorum: %w", cfg.Name, err)
 	}
+
+	// The state machine compares names exactly, so give it the spelling that it knows.
+	stored := g.storedName(cfg.Cluster.Members, name)
+	r.Member.Name = stored
 	if r.Expected.Former != 0 {
-		if err := g.checkReadmitted(name, r.Expected.Former); err != nil {
+		if err := g.checkReadmitted(stored, r.Expected.Former); err != nil {
 			return enroll.Response{}, boundary.UnanimousError(err.Error())
 		}
 		return enroll.Response{}, nil
 	}
 
 	v := g.Authority.State.View()
-	old, _ := v.MemberNamed(name)
+	old, _ := v.MemberNamed(stored)
 	_, isFormer := v.FormerMember(r.Member.ID)
 	v.Close()
 	if isFormer {
@@ -86,7 +90,28 @@ func (g *Gatekeeper) Respond(ctx context.Context, r enroll.Request) (enroll.Resp
 	}
 
 	expected := command.ExpectedMember{Fingerprint: r.Expected.Fingerprint, Replace: old.ID, Witness: name == cfg.Cluster.Witness}
-	return g.Authority.AdmitExpected(ctx, r, expected, func() error { return g.CheckAdmission(ctx, name, expected.Witness) })
+	return g.Authority.AdmitExpected(ctx, r, expected, func() error { return g.CheckAdmission(ctx, stored, expected.Witness) })
+}
+
+// storedName returns the name under which the cluster knows the given entry of
+// members. It differs if the list was respelled after that host joined.
+func (g *Gatekeeper) storedName(members config.Members, entry string) string {
+	v := g.Authority.State.View()
+	defer v.Close()
+	if m, ok := v.MemberNamed(entry); ok {
+		return m.Name
+	}
+	for m := range v.Members() {
+		if !m.IsRetired() && members.EntryFor(m.Name) == entry {
+			return m.Name
+		}
+	}
+	for f := range v.FormerMembers() {
+		if (f.BarsName(f.Name) || f.IsAwaited()) && members.EntryFor(f.Name) == entry {
+			return f.Name
+		}
+	}
+	return entry
 }
 
 // checkIsListed returns an error unless the given process is waiting at the address
@@ -129,9 +154,9 @@ func (g *Gatekeeper) checkReadmitted(name string, id mail.MemberID) error {
 		return fmt.Errorf("the cluster has continued with another disk for %s; check that the right one is mounted", name)
 	case former.Cause != tables.CauseRemoved || former.SafetyNetLost:
 		return fmt.Errorf("%s wasn't drained before it left the cluster, so its disk may still be needed", name)
-	case v.IsNameBarred(name):
+	case v.IsNameBarred(former.Name):
 		return fmt.Errorf("%s was removed from the cluster; to let it join again, run this on a member: %s",
-			name, phrase.ShellCommand("mailraft boundary readmit", name))
+			former.Name, phrase.ShellCommand("mailraft boundary readmit", former.Name))
 	}
 	return nil
 }
@@ -211,11 +236,13 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 		return nil
 	}
 	s, self, settings := *latest, g.Authority.Identity, g.Authority.State.Settings()
+	members := g.Config().Cluster.Members
 
 	for _, a := range s {
+		stored := g.storedName(members, a.name)
 		// The survey may be from just before the host joined.
 		isUp := slices.ContainsFunc(settings.Members, func(m tables.Member) bool {
-			return m.InService() && tables.SameName(m.Name, a.name)
+			return m.InService() && tables.SameName(m.Name, stored)
 		})
 		member := settings.Member(a.report.Member)
 		var kind, text string
@@ -223,7 +250,7 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 		case errors.Is(a.err, enroll.ErrWrongSecret):
 			kind = "wrong-join-secret"
 			text = fmt.Sprintf("compared with %s, %v", self.Name, enroll.ErrWrongSecret)
-		case r.Waiting != "" && !isUp && !g.wasJustRemoved(a.name):
+		case r.Waiting != "" && !isUp && !g.wasJustRemoved(stored):
 			kind = "waiting-to-join"
 			text = "is waiting to become a member: " + r.Waiting
 		case r.Boundary != "" && r.Boundary != self.Boundary:
@@ -247,7 +274,7 @@ func (g *Gatekeeper) Notices() (notices []api.Notice) {
 
 	for _, m := range settings.Members {
 		isExpected := slices.ContainsFunc(s, func(a answer) bool {
-			return tables.SameName(a.name, m.Name) || a.report.Member == m.ID
+			return tables.SameName(a.name, cmp.Or(members.EntryFor(m.Name), m.Name)) || a.report.Member == m.ID
 		})
 		if !isExpected && settings.IsVoter(m.ID) && !m.Leaving && !m.IsRetired() {
 			remove := phrase.ShellCommand("mailraft boundary remove", m.Name)
