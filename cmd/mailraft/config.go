@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 
@@ -49,11 +50,25 @@ func configCommand() *cli.Command {
 }
 
 func checkConfig(s *session, cfg config.Config) error {
-	if err := cmp.Or(cfg.Check(), settingsfile.Check(cfg.SettingsFile), cfg.CheckStartup()); err != nil {
+	if err := cmp.Or(cfg.Check(), cfg.CheckStartup()); err != nil {
 		return configurationError(err)
 	}
 
+	// "systemctl reload" runs this check, and must succeed on a member that works. A settings
+	// file may be in force under an older release's rules, and the status reports one that isn't.
 	warnings := cfg.Warnings()
+	isReload := os.Getenv("MAINPID") != "" // set by systemd
+	if err := settingsfile.Check(cfg.SettingsFile); err != nil && isReload {
+		warnings = append(warnings, err.Error())
+	} else if err != nil {
+		return configurationError(err)
+	}
+	if err := cfg.CheckNewHost(); err != nil && datadir.Inspect(cfg.Dir).Kind == datadir.HasMember {
+		warnings = append(warnings, err.Error())
+	} else if err != nil {
+		return configurationError(err)
+	}
+
 	// A file may be checked before "boundary init", or by another user than the service's.
 	if err := datadir.CheckStartup(&cfg); errors.Is(err, datadir.ErrNoIdentity) || errors.Is(err, fs.ErrPermission) {
 		warnings = append(warnings, err.Error())

@@ -125,7 +125,7 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	ts.Check(err)
 	ts.Check(os.Chdir(ts.MkAbs(".")))
 	defer func() { ts.Check(os.Chdir(before)) }()
-	for _, name := range []string{"MAILRAFT_SOCKET", "MAILRAFT_CONFIG", "MAILRAFT_ADDR", "MAILRAFT_IDENTITY", "SUDO_USER"} {
+	for _, name := range []string{"MAILRAFT_SOCKET", "MAILRAFT_CONFIG", "MAILRAFT_ADDR", "MAILRAFT_IDENTITY", "SUDO_USER", "MAINPID"} {
 		ts.Check(os.Setenv(name, ts.Getenv(name)))
 	}
 	var printed strings.Builder

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -52,10 +53,11 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	return c, err
 }
 
+const writable = 2 // W_OK in access(2)
+
 // CheckStartup returns an error if the data directory would keep c's host from
 // running as a member. If it has no member and c lists none, the error wraps [ErrNoIdentity].
 func CheckStartup(c *config.Config) error {
-	const writable = 2 // W_OK
 	if err := syscall.Access(c.Dir, writable); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("dir: cannot write to %s: %w; correct the setting, or the directory's owner or mount", c.Dir, err)
 	}
@@ -65,9 +67,22 @@ func CheckStartup(c *config.Config) error {
 	case err == nil:
 		return id.CheckName(c)
 	case c.Cluster.FormsItself() && (errors.Is(err, ErrNoIdentity) || errors.Is(err, ErrUnusable)):
-		return c.CheckIsListed() // it starts as a candidate, whose status explains any wait
+		return cmp.Or(c.CheckIsListed(), checkCreatable(c.Dir)) // it starts as a candidate, whose status explains any wait
 	}
 	return err
+}
+
+// checkCreatable returns an error unless we can write to dir or, if it's missing,
+// create it. A dangling symbolic link, such as one to an unmounted disk, prevents that.
+func checkCreatable(dir string) error {
+	if _, err := os.Lstat(dir); errors.Is(err, os.ErrNotExist) && dir != filepath.Dir(dir) {
+		return checkCreatable(filepath.Dir(dir))
+	}
+	if err := syscall.Access(dir, writable); err != nil {
+		// Don't wrap err, since callers excuse a permission error in an existing directory.
+		return fmt.Errorf("dir: cannot create the data directory at %s: %v; create it for the service's user, or mount its disk", dir, err)
+	}
+	return nil
 }
 
 // CheckConfigFile returns a problem if the configuration file on disk would

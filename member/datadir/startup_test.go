@@ -2,6 +2,7 @@ package datadir_test
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -22,7 +23,24 @@ func TestCheckStartup(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	link := filepath.Join(t.TempDir(), "link")
+	if err := os.Symlink("unmounted/mailraft", link); err != nil {
+		t.Fatal(err)
+	}
+	readOnly, readOnlyError := t.TempDir(), "cannot create"
+	if err := os.Chmod(readOnly, 0o500); err != nil {
+		t.Fatal(err)
+	}
+	if os.Geteuid() == 0 {
+		readOnlyError = ""
+	}
+
 	for _, c := range []struct{ name, dir, list, want string }{
+		{name: "m1", dir: filepath.Join(empty, "new", "data"), list: list},
+		{name: "m1", dir: link, list: list, want: "cannot create"},
+		{name: "m1", dir: link + "/", list: list, want: "cannot create"},
+		{name: "m1", dir: filepath.Join(link, "data"), list: list, want: "cannot create"},
+		{name: "m1", dir: filepath.Join(readOnly, "new", "data"), list: list, want: readOnlyError},
 		{name: "m1", dir: member},
 		{name: "M1", dir: member},
 		{name: "m2", dir: member, want: "fix name or dir"},
