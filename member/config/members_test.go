@@ -110,7 +110,8 @@ func TestCheckStartup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := cmp.Or(c.CheckStartup(), c.CheckNewHost()); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		err = cmp.Or(c.CheckStartup(), c.CheckNewHost())
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q for:\n%s", err, want, text)
 		}
 	}
