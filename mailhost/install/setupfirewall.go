@@ -85,7 +85,8 @@ func (o SetupOptions) newFirewall(ctx context.Context, setup *dovecot.Setup) (f 
 // that the pair's rules already restrict.
 func (f *setupFirewall) listPorts(setup *dovecot.Setup) (opened, shared []int) {
 	opened, shared = setup.ListOpenPorts(f.listen)
-	return slices.DeleteFunc(opened, func(port int) bool { return strings.Contains(f.pairText, fmt.Sprintf("tcp sport %d ", port)) }), shared
+	isRestricted := func(port int) bool { return strings.Contains(f.pairText, fmt.Sprintf("tcp sport %d ", port)) }
+	return slices.DeleteFunc(opened, isRestricted), shared
 }
 
 // warnAboutOpenPorts warns if setup has opened ports without rules, as it did in 0.9.0.

@@ -295,7 +295,7 @@ func TestSetupWithPeerDeletesVirtualIndexes(t *testing.T) {
 	errNoToken := errors.New("no token") // stops setup before it contacts a member
 	err := SetUpDovecot(t.Context(), SetupOptions{
 		Out: io.Discard, Edit: keepOptions, Secret: strings.Repeat("s", minSecretLen),
-		Sync:      &hostconfig.Sync{Peer: hosttest.PeerAddr + ":12345", IdentityDir: SyncIdentityDir},
+		Sync:      &hostconfig.Sync{Peer: "127.0.0.1:12345", IdentityDir: SyncIdentityDir},
 		ReadToken: func() (string, error) { return "", errNoToken },
 	})
 	if !errors.Is(err, errNoToken) || !isMissing("/home/anna/All/dovecot.index.log") {
