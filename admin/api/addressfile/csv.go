@@ -112,8 +112,8 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 		}
 	}
 
-	// With Options.Domain, a footer such as "Total: 12" would become an address.
-	if text := cells["address"]; !strings.Contains(text, "@") && len(strings.Fields(text)) != 1 {
+	// With Options.Domain, a footer such as "Total: 12" or "-----" would become an address.
+	if text := cells["address"]; !strings.Contains(text, "@") && len(strings.Fields(strings.Trim(text, "-=_`"))) != 1 {
 		r.fail("the address column has %q instead of an address; correct or delete this row", text)
 		return
 	}
