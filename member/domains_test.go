@@ -23,9 +23,12 @@ func TestOnlyDomainsThatWeReceiveAreOurs(t *testing.T) {
 		"Example.test": true, "gateway.test": true,
 		"big.test": false, "unconfirmed.test": false, "other.test": false,
 	} {
-		if got := h.members[0].queue.IsOurDomain(domain); got != want {
+		if got := h.members[0].queue.IsOurDomain(domain, false /* isLoginDomain */); got != want {
 			t.Errorf("%s: got %t, want %t", domain, got, want)
 		}
+	}
+	if !h.members[0].queue.IsOurDomain("unconfirmed.test", true /* isLoginDomain */) {
+		t.Error("the login's own relay domain isn't ours")
 	}
 }
 

@@ -96,8 +96,10 @@ func TestImplicitTLSOnPlaintextPortIsLogged(t *testing.T) {
 }
 
 func TestHTTPRequestIsNotTakenForADevice(t *testing.T) {
-	request := "POST /auth HTTP/1.1\r\nHost: relay.example\r\n\r\n" + deviceScript
-	if got, log := runDevice(t, true, "192.0.2.1", []string{request}); len(got) != 0 {
-		t.Errorf("got %+v; log:\n%s", got, log)
+	for _, path := range []string{"/auth", strings.Repeat("/long", 1000)} {
+		request := "POST " + path + " HTTP/1.1\r\nHost: relay.example\r\n\r\n" + deviceScript
+		if got, log := runDevice(t, true, "192.0.2.1", []string{request}); len(got) != 0 {
+			t.Errorf("%.10s: got %+v; log:\n%s", path, got, log)
+		}
 	}
 }

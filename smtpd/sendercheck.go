@@ -80,7 +80,10 @@ func (s *session) forbiddenAuthors() func(mail.Address) bool {
 		if isNullAuthor || s.srv.maySendAs(s.client, a) {
 			return false
 		}
-		return s.srv.cfg.IsOurDomain(a.Domain) || s.srv.isGranted(allGrants(), a) || s.srv.isGranted(allGrants(), withoutDetail(a))
+
+		isLoginDomain := s.srv.isGranted(s.srv.domainGrant(*s.client.user), a)
+		return s.srv.cfg.IsOurDomain(a.Domain, isLoginDomain) ||
+			s.srv.isGranted(allGrants(), a) || s.srv.isGranted(allGrants(), withoutDetail(a))
 	}
 }
 
@@ -141,14 +144,19 @@ func (s *session) routedAuthor(h *headerParser) string {
 func (s *Server) allGrants(u users.User) (grants []string) {
 	lister, ok := s.cfg.Users.(UserLister)
 	if !ok {
-		_, domain, _ := strings.CutLast(s.addressOf(u), "@")
-		return []string{s.cfg.SenderKey("@" + domain)}
+		return s.domainGrant(u)
 	}
 
 	for _, other := range lister.All() {
 		grants = append(grants, s.grantsOf(other)...)
 	}
 	return grants
+}
+
+// domainGrant returns a grant for the whole domain of u's own address.
+func (s *Server) domainGrant(u users.User) []string {
+	_, domain, _ := strings.CutLast(s.addressOf(u), "@")
+	return []string{s.cfg.SenderKey("@" + domain)}
 }
 
 // grantsOf returns u's own address and u.Senders, normalized by Config.SenderKey.

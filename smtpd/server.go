@@ -86,7 +86,8 @@ type Config struct {
 	// IsOwnAddress reports whether sender belongs to user, for example as an alias.
 	IsOwnAddress func(user, sender mail.Address) bool
 	// IsOurDomain reports whether a domain's addresses belong to our own users.
-	IsOurDomain func(domain string) bool
+	// isLoginDomain is set if it's also the domain of the client's login.
+	IsOurDomain func(domain string, isLoginDomain bool) bool
 	// SenderKey normalizes an address or @DOMAIN, so that equivalent spellings are equal.
 	SenderKey func(string) string
 

@@ -257,12 +257,13 @@ func (q *Queue) IsOwnAddress(user, sender mail.Address, aliasSources ...string) 
 }
 
 // IsOurDomain reports whether a domain's addresses belong to our own users, so
-// that a restricted login may not put someone else's in its From field.
-func (q *Queue) IsOurDomain(domain string) bool {
+// that a restricted login may not put someone else's in its From field. A
+// relay domain that may be meant as outgoing only counts if it's the login's own.
+func (q *Queue) IsOurDomain(domain string, isLoginDomain bool) bool {
 	v := q.State.View()
 	defer v.Close()
 	d, _ := v.Domain(directory.DomainKey(domain))
-	return directory.IsInOwnDomain(v, mail.Address{Domain: domain}) && !d.MayBeOutgoing(v.NextHop)
+	return directory.IsInOwnDomain(v, mail.Address{Domain: domain}) && (isLoginDomain || !d.MayBeOutgoing(v.NextHop))
 }
 
 // Report commits the results of delivery attempts and waits until this member

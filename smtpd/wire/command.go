@@ -111,6 +111,8 @@ func (c *Conn) readCommand() (string, error) {
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded) && transactionExpired:
 			return "", c.hangUpNow(reply.TransactionTimeout.Reply())
+		case err == errLineTooLong && c.IsLenient: // it may be an HTTP request line; see dispatch
+			return "", c.hangUpNow(reply.CommandTooLong.Reply())
 		case err == errLineTooLong:
 			c.passwordPossible = true // the discarded line may have been an AUTH command
 			c.sendPredefined(reply.CommandTooLong)
