@@ -86,7 +86,7 @@ func (h *host) configureServer(steps ...func() error) error {
 			steps = append(steps, h.addDatabase)
 		}
 	}
-	steps = append(steps, h.removeSetupRules) // after pairDovecot, which may close a port
+	steps = append(steps, h.trimSetupRules) // after pairDovecot, which may close a port
 
 	// recordRoutes normally comes first, because connectMember needs the
 	// result. But it fails unless Dovecot is listening for LMTP. If a connected

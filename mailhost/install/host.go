@@ -90,7 +90,7 @@ func ConfigureFirewall(ctx context.Context, o Options) error {
 		if err := reportPreflight(h.clientPortsErr, h.checkFirewall()); err != nil {
 			return err
 		}
-		if err := runSteps(h.configureFirewall, h.removeSetupRules); err != nil || !h.IsDryRun {
+		if err := runSteps(h.configureFirewall, h.trimSetupRules); err != nil || !h.IsDryRun {
 			return err
 		}
 		return h.endDryRun()

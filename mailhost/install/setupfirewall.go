@@ -227,6 +227,21 @@ func (f *setupFirewall) printSummary(setup *dovecot.Setup) {
 // ports must be closed, or covered by the rules in hostconfig.FirewallFile.
 func (h *host) removeSetupRules() error { return h.restoreRules(setupRules(h.dovecot), nil /* old */) }
 
+// trimSetupRules is like removeSetupRules, but keeps an explicit --allow in force
+// for the site's own listeners, which the pair's rules leave open.
+func (h *host) trimSetupRules() error {
+	_, shared := h.dovecot.ListOpenPorts("*")
+	if len(shared) == 0 || len(h.dovecot.Allow) == 0 || slices.Contains(h.dovecot.Allow, allowAny) {
+		return h.removeSetupRules()
+	}
+
+	f := &setupFirewall{h: h, rules: setupRules(h.dovecot)}
+	if err := f.chooseSources(h.dovecot.Allow, nil /* syncConfig */); err != nil {
+		return err
+	}
+	return f.load(shared)
+}
+
 // hasOtherSetupRules reports whether another Dovecot instance needs firewallService.
 func (h *host) hasOtherSetupRules() bool {
 	pattern := filepath.Join(filepath.Dir(hostconfig.FirewallFile), "firewall-dovecot-????????.nft")

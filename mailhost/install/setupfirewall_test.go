@@ -313,3 +313,18 @@ func TestJoinDeletesOnlyVirtualIndexes(t *testing.T) {
 		t.Errorf("no warning about the users whose folders couldn't be listed:\n%s", s.screen.String())
 	}
 }
+
+func TestPairKeepsTheAllowListOfTheSitesListener(t *testing.T) {
+	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
+	for command, out := range s.Outputs {
+		if strings.HasPrefix(command, "doveconf") && strings.Contains(out, "service ") {
+			s.Outputs[command] += "service lmtp {\n  inet_listener lmtp {\n    port = 24\n    address = *\n  }\n}\n"
+		}
+	}
+	s.Must(Join(t.Context(), s.options))
+	s.member.AddDatabase("b")
+	s.Must(setUpWith(t, func(o *dovecot.Options) { o.Allow = []string{"198.51.100.11"} }))
+
+	s.Must(ConfigureFirewall(t.Context(), s.options))
+	expectRules(t, "{ 24, } reject", "198.51.100.11")
+}
