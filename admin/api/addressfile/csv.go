@@ -239,7 +239,10 @@ func findTable(content []byte, allowsUsernames bool) (start int, separator rune)
 		for _, s := range separators {
 			row, _ := newCSVReader(content[offset:], s).Read() // readCSV reports the errors that matter
 			columns := parseHeader(row)
-			_, isHeader := columns["address"]
+			column, isHeader := columns["address"]
+			if isHeader && row[column] == "mail" && allowsUsernames && offset > start && !bytes.Contains(content[offset:], []byte("@")) {
+				isHeader = false // it's probably one of the usernames
+			}
 			isBetter := len(columns) > len(header) || len(columns) == len(header) && offset > start && !allowsUsernames
 
 			switch i := slices.IndexFunc(row, isAddress); {

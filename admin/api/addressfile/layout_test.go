@@ -77,13 +77,14 @@ func TestTitleThatLooksLikeAHeaderOrARecipient(t *testing.T) {
 
 func TestRowThatLooksLikeAHeaderDropsNothing(t *testing.T) {
 	for file, want := range map[string]string{
+		"ann\nbob\nmail\nzoe\n":                                    `line 1: header row has no "address" column`,
 		"address,aliases\nann,\nbob,\ninfo,mail,contact\ncy,c\n":   "line 4: this row looks like a header",
 		"address,aliases\ninfo,mail,contact\ncy@x.test,c\n":        "line 2: this row looks like a header",
 		"Email,Name\nann@x.test,Ann\nEmail,Name\nbob@x.test,Bob\n": "line 3: this row looks like a header",
-		"Email\n-----\nann\n":                       `line 2: the address column has "-----"`,
-		"Email\nann\n```\n":                         "line 3: the address column has",
-		"address,aliases\ninfo,mail\n":              "2 info@x.test [mail@x.test]\n",
-		"address,department\nann,Sales\nbob,Mail\n": "2 ann@x.test\n3 bob@x.test\n",
+		"Email\n-----\nann\n":                                      `line 2: the address column has "-----"`,
+		"Email\nann\n```\n":                                        "line 3: the address column has",
+		"address,aliases\ninfo,mail\n":                             "2 info@x.test [mail@x.test]\n",
+		"address,department\nann,Sales\nbob,Mail\n":                "2 ann@x.test\n3 bob@x.test\n",
 	} {
 		if got := describe(Parse([]byte(file), Options{Format: CSV, Domain: "x.test"})); !strings.Contains(got, want) {
 			t.Errorf("%q: got\n%s", file, got)
