@@ -63,7 +63,7 @@ func checkConfig(s *session, cfg config.Config) error {
 	} else if err != nil {
 		return configurationError(err)
 	}
-	if err := cfg.CheckNewHost(); err != nil && datadir.Inspect(cfg.Dir).Kind == datadir.HasMember {
+	if err := cfg.CheckNewHost(); err != nil && worksDespiteHostCheck(cfg) {
 		warnings = append(warnings, err.Error())
 	} else if err != nil {
 		return configurationError(err)
@@ -183,4 +183,11 @@ func parseSettings(args []string) (map[string]string, error) {
 		set[name] = value
 	}
 	return set, nil
+}
+
+// worksDespiteHostCheck reports whether cfg is that of an existing member, whose
+// last valid configuration fails Config.CheckNewHost too, or is unknown.
+func worksDespiteHostCheck(cfg config.Config) bool {
+	saved, err := datadir.LoadSavedConfig(cfg.File())
+	return datadir.Inspect(cfg.Dir).Kind == datadir.HasMember && (err != nil || saved.CheckNewHost() != nil)
 }
