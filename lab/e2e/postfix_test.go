@@ -43,7 +43,7 @@ func TestPostfixAsNextHop(t *testing.T) {
 	n.start(b)
 	hop := "smtp://" + n.Addr
 	b.cli("directory", "next-hop", "add", hop, "--ca", filepath.Join(n.dir, "ca.pem"), "--tls-name", "postfix.example.test", "--credential", "isp")
-	b.cli("directory", "domain", "add", "far.test", "--next-hop", hop)
+	b.cli("directory", "domain", "add", "far.test", "--kind", "relay", "--next-hop", hop)
 
 	host, port, err := net.SplitHostPort(b.Members[0].SMTP)
 	if err != nil {
