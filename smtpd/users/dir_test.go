@@ -102,8 +102,8 @@ func TestInvalidFileOnlyAffectsItsUser(t *testing.T) {
 	}
 }
 
-// asServiceAccount runs f without root's right to read every file.
-func asServiceAccount(t *testing.T, f func()) {
+// withoutRootAccess runs f without root's right to read every file.
+func withoutRootAccess(t *testing.T, f func()) {
 	const nobody = 65534
 	if os.Geteuid() != 0 {
 		f()
@@ -139,7 +139,7 @@ func TestUnreadableFileOnlyAffectsItsUser(t *testing.T) {
 
 			must(os.Remove(dir+"/bob"), create(dir+"/bob"))
 			write("anna", "new")
-			asServiceAccount(t, func() {
+			withoutRootAccess(t, func() {
 				for _, f := range []*File{running, NewDir(dir, hclog.NewNullLogger())} {
 					expectLogin(t, f, "anna", "old", ErrDenied)
 					expectLogin(t, f, "anna", "new", nil)
@@ -171,7 +171,7 @@ func TestUnreadableFileIsRetried(t *testing.T) {
 	}
 
 	f := NewDir(dir, hclog.NewNullLogger())
-	asServiceAccount(t, func() { expectLogin(t, f, "bob", "one", ErrDenied) })
+	withoutRootAccess(t, func() { expectLogin(t, f, "bob", "one", ErrDenied) })
 	expectLogin(t, f, "bob", "one", nil)
 }
 
