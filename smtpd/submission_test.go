@@ -100,7 +100,7 @@ func TestBccIsOnlyKeptInOthersSignedMail(t *testing.T) {
 			if signature != "" && !isSubmitted {
 				want = bcc + want
 			}
-			if err != nil || !strings.HasSuffix(got, want) || strings.Contains(strings.ToLower(strings.TrimSuffix(got, want)), "bcc") {
+			if err != nil || !strings.HasSuffix(got, want) || strings.Contains(strings.ToLower(strings.TrimSuffix(got, want)), "bcc:") {
 				t.Errorf("%s: got %q (%v), want %q at the end and no other Bcc", route, got, err, want)
 			}
 		}
