@@ -90,7 +90,9 @@ func (m Members) nameFor(hostname, stored string) (string, error) {
 // storedName returns the name in the data directory's identity, or "" if it can't
 // be read. Package datadir writes and verifies that file.
 func storedName(dir string) string {
-	var id struct{ Name string }
+	var id struct {
+		Name string `json:"name"`
+	}
 	text, _ := os.ReadFile(filepath.Join(dir, "identity", "member.json"))
 	_ = json.Unmarshal(text, &id)
 	return id.Name
