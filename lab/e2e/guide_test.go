@@ -416,7 +416,7 @@ func TestGuideIsComplete(t *testing.T) {
 		"Back up and restore the cluster", "Salvage mail from an old data directory",
 		"Use the command line from another host", "Rotate the certificate authority", "Replace a member whose state has diverged",
 		"A pair has lost two hosts", "Rejoin hosts that come back", "Two restored hosts reject the intact one",
-		"Declare the settings in a file"}
+		"Route a domain to another server", "Declare the settings in a file"}
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {
