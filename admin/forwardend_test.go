@@ -45,7 +45,8 @@ func (s forwardingSite) remove(kind ops.Object) {
 }
 
 func (s forwardingSite) moveAnna() {
-	post[api.Change](s.t, s.c, "/v1/directory", nil, api.DirectoryRequest{Mailboxes: []api.Mailbox{{Address: "anna@x.test", Database: "DB1"}}})
+	mailbox := api.Mailbox{Address: "anna@x.test", Database: "DB1"}
+	post[api.Change](s.t, s.c, "/v1/directory", nil, api.DirectoryRequest{Mailboxes: []api.Mailbox{mailbox}})
 }
 
 func TestEndOfAForwardRestoresTheMailbox(t *testing.T) {

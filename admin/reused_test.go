@@ -29,7 +29,8 @@ func TestMailForAReusedAddressIsRetainedAndReported(t *testing.T) {
 	}
 
 	s.age(10 * 24 * time.Hour)
-	post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1", Recipients: []string{anna}, ResubmitTo: anna})
+	onPurpose := api.CreateResubmitRequest{Unrestored: "1", Recipients: []string{anna}, ResubmitTo: anna}
+	post[api.AddedRequest](t, s.c, "/v1/requests", nil, onPurpose)
 	if got := s.run(2, mail.Delivered); !slices.Equal(got, []string{"anna"}) {
 		t.Errorf("the administrator's request resubmitted to %q, want anna", got)
 	}

@@ -193,6 +193,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		if l.Index <= t.At.Index {
 			continue // already applied; Raft is replaying it after a restart, so nobody awaits its result
 		}
+
 		t.At.Index, t.At.Term = l.Index, l.Term
 		kind := command.KindOf(l)
 		if !isRoutine(kind) {
@@ -201,6 +202,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 		if !isMailFlow(kind) {
 			f.lastControlIndex.Store(l.Index)
 		}
+
 		res := applyLog(t, l)
 		res.Index = l.Index
 		results[i] = f.encodeResult(res)

@@ -50,6 +50,7 @@ func domainKind() objectKind[api.Domain] {
 				if d.Verify {
 					recipients = "verified"
 				}
+
 				hops := orDash(d.NextHop.String())
 				for _, r := range d.SenderRoutes {
 					hops += ", " + r.Sender + "=" + r.NextHop.String()

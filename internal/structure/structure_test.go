@@ -188,7 +188,14 @@ var importTable = []struct {
 	{pkg: "member/rates", only: []string{"admin/api", "cluster", "deliver", "smtpd", "fsm/command", "fsm/tables", "internal/await", "internal/mail"}, why: "stores numbers that the member counts"},
 	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/await", "internal/directory", "internal/pressure", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
 	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit/activemanager", "internal/directory", "internal/pressure", "internal/await", "internal/mail"}, why: "reports about copies, and changes nothing"},
-	{pkg: "member/settingsfile", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm/failover", "fsm/params", "fsm/tables", "internal/await", "internal/mail", "internal/phrase"}, why: "decides which file to apply, and leaves the planning to admin"},
+	{
+		pkg: "member/settingsfile",
+		only: []string{
+			"admin/api", "cluster/link", "cluster/pki", "fsm/failover", "fsm/params", "fsm/tables",
+			"internal/await", "internal/mail", "internal/phrase",
+		},
+		why: "decides which file to apply, and leaves the planning to admin",
+	},
 	{pkg: "member/statehash", only: []string{"admin/api", "cluster/link", "cluster/pki", "fsm", "internal/await", "internal/mail"}, why: "compares states, and changes no replicated row"},
 	{pkg: "member", not: []string{Module + "/cmd"}, why: "commands use member, not the reverse"},
 	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "mailhost", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},

@@ -168,7 +168,8 @@ func (m *mailboxes) loseDisk(host, copy string) {
 	}
 	for line := range strings.Lines(m.Block("--doveadm-port")) {
 		if strings.HasPrefix(line, "mailraft ") {
-			m.runBlock(map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}[strings.Fields(line)[3]], allowMachines(line))
+			hostByFlag := map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}
+			m.runBlock(hostByFlag[strings.Fields(line)[3]], allowMachines(line))
 		}
 	}
 	m.awaitInSync(copy)

@@ -12,7 +12,8 @@ func TestGlobalExpungersAreReported(t *testing.T) {
 	const file = "plugin {; acl = vfile:/etc/acl:cache_secs=9; }"
 	for _, c := range []struct{ settings, rules, want string }{
 		{settings: file, rules: "* user=admin lrwstipekxa\n", want: "(user=admin in *)"},
-		{settings: file, rules: "\"Sent Items\" group=staff lre\nINBOX\tanyone\tlr :expunge\n", want: "(group=staff in Sent Items, anyone in INBOX)"},
+		{settings: file, rules: "\"Sent Items\" group=staff lre\nINBOX\tanyone\tlr :expunge\n",
+			want: "(group=staff in Sent Items, anyone in INBOX)"},
 		{settings: file, rules: "* owner lre\n* user=mailraft lr\n* -user=bob e\n# * anyone e\nPublic/* anyone lre\n"},
 		{settings: "acl_global_path = /etc/acl", rules: "* user=admin e\n", want: "(user=admin in *)"},
 		{settings: "acl user=admin {; rights = lre; }", want: "(user=admin in *)"},

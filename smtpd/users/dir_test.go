@@ -162,8 +162,9 @@ func TestUnreadableFileOnlyAffectsItsUser(t *testing.T) {
 // A read error can go away without any change to the file.
 func TestUnreadableFileIsRetried(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root")
+		t.Skip("only root can lose and regain access to a file that doesn't change")
 	}
+
 	dir := t.TempDir()
 	err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Chmod(dir, 0o755), os.WriteFile(dir+"/bob", []byte("one"), 0))
 	if err != nil {
