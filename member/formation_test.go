@@ -45,12 +45,21 @@ type formingHost struct {
 	stop   func()
 }
 
+// formingSlots limits the clusters that run at once. Hosts that are waiting for
+// each other keep reconnecting, so on a busy machine, twenty clusters would spend
+// all their CPU time on TLS handshakes that time out.
+var formingSlots = make(chan struct{}, 4)
+
 func newFormingCluster(t *testing.T, n int) *formingCluster {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("waits for real elections")
 	}
-	c := &formingCluster{testBoundary: emptyTestBoundary(t)}
+	t.Parallel()
+	formingSlots <- struct{}{}
+	t.Cleanup(func() { <-formingSlots })
+
+	c := &formingCluster{testBoundary: newFixture(t)}
 	for i := range n {
 		c.addHost(fmt.Sprint("m", i+1))
 	}

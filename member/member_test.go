@@ -56,7 +56,12 @@ func freeAddr(t testing.TB) string {
 // emptyTestBoundary returns a cluster with no members.
 func emptyTestBoundary(t *testing.T) *testBoundary {
 	t.Helper()
-	t.Parallel()                                                   // the tests mostly wait
+	t.Parallel() // the tests mostly wait
+	return newFixture(t)
+}
+
+// newFixture is like emptyTestBoundary, for a test that's already parallel.
+func newFixture(t *testing.T) *testBoundary {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute) // enough for a busy machine
 	t.Cleanup(cancel)
 	return &testBoundary{t: t, ctx: ctx, dir: t.TempDir()}
