@@ -46,7 +46,7 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	}
 
 	if req.IfVersion != "" {
-		entries := command.Directory{Domains: req.Domains, Mailboxes: req.Mailboxes, Groups: req.Groups}
+		entries := command.Directory{Domains: req.Domains, Mailboxes: req.Mailboxes, Groups: req.Groups, Applications: req.Applications}
 		version := fsm.DirectoryVersion(p.view.Tables, entries) + fsm.NextHopsVersion(p.view.Tables, req.NextHops)
 		if req.IfVersion != formatVersion(version) {
 			return problemFromReply(command.Outdated.Rejected)
@@ -54,7 +54,7 @@ func planDirectory(p *plan, req api.DirectoryRequest) error {
 	}
 
 	// A command can't set an address's sources, and always replaces its aliases.
-	doc := api.Document{Domains: req.Domains, NextHops: req.NextHops}
+	doc := api.Document{Domains: req.Domains, NextHops: req.NextHops, Applications: req.Applications}
 	for _, m := range req.Mailboxes {
 		aliases := append([]string{}, m.Aliases...)
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{Address: m.Address, Database: m.Database, Aliases: aliases})
@@ -83,6 +83,14 @@ func lookupMailbox(v *tables.View, address string) (api.Mailbox, bool) {
 
 func lookupGroup(v *tables.View, address string) (api.AddressGroup, bool) {
 	return v.Group(directory.AddressKey(address), directory.CurrentVersion)
+}
+
+func listApplications(v *tables.View) iter.Seq[api.Application] {
+	return slices.Values(v.Applications())
+}
+
+func lookupApplication(v *tables.View, name string) (api.Application, bool) {
+	return v.Application(directory.ApplicationKey(name))
 }
 
 // resolveBatchSize is the number of group members expanded at a time.
@@ -195,6 +203,7 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 		doc.Groups = append(doc.Groups, api.DocumentGroup{Address: g.Address, Members: g.Members, Sources: g.Sources, Mailbox: g.Mailbox})
 	}
 	doc.NextHops = slices.AppendSeq(doc.NextHops, c.view.NextHops())
+	doc.Applications = c.view.Applications()
 
 	return api.ExportedDocument{AsOf: c.asOf, Document: doc}, nil
 }

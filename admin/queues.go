@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
@@ -25,7 +26,8 @@ import (
 
 // listQueues returns the queues that contain matching mail, sorted by name.
 // Suspended queues are included even if they're empty. A suspension of all
-// queues gets a row of its own, and doesn't mark the other rows as suspended.
+// queues or of an application gets a row of its own, and doesn't mark the other
+// rows as suspended.
 func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	selection, err := c.parseSelection()
 	if err != nil {
@@ -45,6 +47,13 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
 	}
 
+	var applications map[string]*groupCount // takes another scan, which is rarely needed
+	if slices.ContainsFunc(c.view.Settings().Suspended, isApplication) {
+		if applications, err = c.groupRecipients(selection, api.ByApplication); err != nil {
+			return nil, err
+		}
+	}
+
 	for suspension := range c.view.Suspensions() {
 		isSelected := len(selection.Queues) == 0 || slices.Contains(selection.Queues, suspension.Key)
 		if !isSelected && suspension.Key != mail.EveryQueue {
@@ -55,6 +64,9 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 		if !ok {
 			q.QueueGroup = newQueueGroup(name)
 		}
+		if held := applications[suspension.Key.Name()]; held != nil && isApplication(suspension.Key) {
+			q.QueueGroup, q.Name = held.QueueGroup, name
+		}
 		q.Suspended = true
 		q.SuspendedBy, q.SuspendedAt, q.Reason = suspension.By, suspension.At, suspension.Reason
 		queues[name] = q
@@ -63,6 +75,8 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	byName := func(a, b api.Queue) int { return cmp.Compare(a.Name, b.Name) }
 	return slices.Values(slices.SortedFunc(maps.Values(queues), byName)), nil
 }
+
+func isApplication(k mail.QueueKey) bool { return k.Kind() == mail.QueueApplication }
 
 // summarizeQueues breaks down the backlog by a property such as sender or
 // error. The group with the most messages comes first.
@@ -132,6 +146,8 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, memberNa
 		return cmp.Or(m.Envelope.ReversePath, "<>")
 	case api.ByUser:
 		return cmp.Or(m.Trace.User, "(none)")
+	case api.ByApplication:
+		return cmp.Or(m.Trace.Application, "(none)")
 	case api.ByDomain:
 		if a, err := mail.ParseAddress(r.Address); err == nil {
 			return directory.DomainKey(a.Domain)
@@ -218,6 +234,12 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 			return api.BadRequestf("queue %s cannot be suspended", k)
 		}
 
+		if op == ops.Suspend && isApplication(k) {
+			if err := p.checkApplication(k.Name()); err != nil {
+				return err
+			}
+		}
+
 		item := newItem(ops.Queue, cmp.Or(string(k), api.AllQueues), op)
 		if op == ops.Resume && !suspended[k] {
 			item = skipItem(item, "not suspended")
@@ -235,6 +257,23 @@ func planQueues(p *plan, req api.QueueRequest) (err error) {
 
 	if op == ops.Resume {
 		p.warnStillSuspended(req.All)
+	}
+	return nil
+}
+
+// checkApplication checks that suspending the named application is possible, and
+// warns if it may have no effect.
+func (p *plan) checkApplication(name string) error {
+	if problem := planning.RequireFormat2(p.view, "applications"); problem != nil {
+		return problem
+	}
+
+	_, isKnown := p.view.Application(name)
+	for m := range p.view.Members() {
+		isKnown = isKnown || slices.ContainsFunc(p.view.QueuedLanes(m.ID), func(l tables.Lane) bool { return l.Application == name })
+	}
+	if !isKnown {
+		p.Warnf("%s is not declared and has no queued mail; \"mailraft message show\" gives the application of any message", name)
 	}
 	return nil
 }
@@ -269,7 +308,8 @@ func isRelayInUse(v *tables.View, queue mail.QueueKey) bool {
 			return hop != directory.AnyMX
 		}
 	}
-	return v.HasParked(queue) || hop == v.Params().NotificationNextHop
+	isUsedBy := func(a api.Application) bool { return hop == directory.WebhookNamed(a.Webhook) }
+	return slices.ContainsFunc(v.Applications(), isUsedBy) || v.HasParked(queue) || hop == v.Params().NotificationNextHop
 }
 
 // retriedMail is the mail that a retry of one queue affects.
@@ -311,6 +351,10 @@ func findRetriedMail(v *tables.View, now mail.Time) map[mail.QueueKey]retriedMai
 
 // planQueueRetry plans an immediate retry of the messages in the selected queues.
 func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
+	if slices.ContainsFunc(req.Keys, isApplication) {
+		return api.BadRequestf("to retry an application's mail, use: mailraft message retry --application NAME")
+	}
+
 	retried := findRetriedMail(p.view, p.now)
 	keys := req.Keys
 	if req.All {

@@ -42,6 +42,8 @@ var routes = []route{
 	listRoute("GET /v1/next-hops", listObjects((*tables.View).NextHops)),
 	showRoute("GET /v1/next-hops/{name}", showObject(ops.NextHop, (*tables.View).NextHop)),
 	actionRoute("POST /v1/next-hops/{name}/test", testNextHop),
+	listRoute("GET /v1/applications", listObjects(listApplications)),
+	showRoute("GET /v1/applications/{name}", showObject(ops.Application, lookupApplication)),
 	listRoute("GET /v1/resolve", resolveAddresses),
 	changeRoute("POST /v1/recipients/flush-cache", planCacheFlush),
 	showRoute("GET /v1/directory", exportDirectory),

@@ -223,7 +223,7 @@ func TestSettingsFileKeepsSettingsThatQueuedMailNeeds(t *testing.T) {
 		s.queueOutgoingMail()
 
 		s.mustApply(declare())
-		if got := s.nextHop(string(hop.Address)); got != hop {
+		if got := s.nextHop(string(hop.Address)); got.Settings() != hop.Settings() {
 			t.Errorf("%s was changed to %s", hop.Settings(), got.Settings())
 		}
 	}

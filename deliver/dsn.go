@@ -15,7 +15,8 @@ import (
 )
 
 // This file generates delivery status notifications (DSNs, RFC 3464). Each DSN
-// is queued as a new message.
+// is queued as a new message. If the application has a webhook, it's an event
+// instead, which differs only in its format and destination.
 //
 // A bounce is committed to the replicated state in the same report that marks
 // its recipients as failed, so a crash can't drop a recipient silently.
@@ -195,7 +196,7 @@ func (d *Deliverer) newDSN(j *Job, now mail.Time) *dsn.Notification {
 	}
 }
 
-// storeDSN renders n, signs it, stores it on enough members to be durable, and
+// storeDSN renders n, stores it on enough members to be durable, and
 // returns the submission that will queue it. The DSN includes the original
 // message if whole is set, and only its headers otherwise. If the sender's
 // address is invalid, storeDSN returns nil, nil. A panic is returned as
@@ -214,6 +215,29 @@ func (d *Deliverer) storeDSN(j *Job, n *dsn.Notification, whole bool) (s *mail.S
 	}
 	n.To = sender.String()
 
+	s = &mail.Submission{
+		Envelope: mail.Envelope{Recipients: []string{n.To}, Relay: j.IsOwn},
+		Trace:    mail.Trace{Helo: d.Host, Address: "127.0.0.1", By: d.Host, Protocol: "local"},
+		Primary:  d.Self,
+	}
+	var text *bytes.Buffer
+	if j.Application.Webhook != "" {
+		text, err = writeEvent(j, n, s)
+	} else {
+		text, err = d.writeDSN(j, n, whole, s)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("write DSN for %s: %w: %w", j.ID, errDSNGeneration, err)
+	}
+
+	if s.Content, s.Holders, err = d.upload(text); err != nil {
+		return nil, fmt.Errorf("store DSN for %s: %w", j.ID, err)
+	}
+	return s, nil
+}
+
+// writeDSN renders n as a signed message, and describes that in s.
+func (d *Deliverer) writeDSN(j *Job, n *dsn.Notification, whole bool, s *mail.Submission) (*bytes.Buffer, error) {
 	if err := d.readOriginal(j, n, whole); err != nil {
 		d.Logger.Warn("cannot read the original message, omitting it from the DSN", "id", j.ID, "error", err)
 	}
@@ -221,22 +245,22 @@ func (d *Deliverer) storeDSN(j *Job, n *dsn.Notification, whole bool) (s *mail.S
 	var text bytes.Buffer
 	written, err := n.Write(&text)
 	if err != nil {
-		return nil, fmt.Errorf("write DSN for %s: %w: %w", j.ID, errDSNGeneration, err)
+		return nil, err
 	}
+	s.Fields, s.Envelope.UTF8, s.Envelope.EightBit = written.Fields, written.UTF8, written.EightBit
+	return d.signDSN(j, &text), nil
+}
 
-	content, holders, err := d.upload(d.signDSN(j, &text))
-	if err != nil {
-		return nil, fmt.Errorf("store DSN for %s: %w", j.ID, err)
-	}
+// writeEvent renders n for the webhook of j's application, and describes that in s.
+func writeEvent(j *Job, n *dsn.Notification, s *mail.Submission) (*bytes.Buffer, error) {
+	event := n.Event(j.Application.Name)
+	event.Data.ID, _ = j.OriginalIDAndTime() // the only one that the application knows
+	s.Fields.Subject = event.Type
+	s.Envelope.Webhook, s.Envelope.IsUpdate = j.Application.Webhook, event.Type != dsn.EventFailed
 
-	return &mail.Submission{
-		Content:  content,
-		Envelope: mail.Envelope{Recipients: []string{n.To}, Relay: j.IsOwn, UTF8: written.UTF8, EightBit: written.EightBit},
-		Trace:    mail.Trace{Helo: d.Host, Address: "127.0.0.1", By: d.Host, Protocol: "local"},
-		Fields:   written.Fields,
-		Primary:  d.Self,
-		Holders:  holders,
-	}, nil
+	var text bytes.Buffer
+	err := mail.NewJSONEncoder(&text).Encode(event)
+	return &text, err
 }
 
 // signDSN adds a DKIM signature to text, without which DMARC checks would

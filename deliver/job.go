@@ -48,6 +48,12 @@ type Job struct {
 	// It's only set for our own DSNs and alerts.
 	AlertSender AlertSender
 
+	// Application is the policy of the message's application, if that's declared.
+	Application directory.Application
+	// LacksGrant is set if the next hop signs mail, but can't sign this message
+	// because its declared application wasn't granted the From address.
+	LacksGrant bool
+
 	// AsOf is the log index of the state that the job was read from.
 	AsOf uint64
 
@@ -92,6 +98,8 @@ type Outlook struct {
 type AlertSender struct {
 	Name    string // display name; must not need quoting
 	Address string // the alert-sender parameter; if empty, nothing is replaced
+	// IsBorrowed is set if Address comes from a client instead, so we mustn't vouch for it.
+	IsBorrowed bool
 }
 
 // Destination is where a job is delivered: either the active copy of one of our

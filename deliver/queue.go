@@ -16,11 +16,14 @@ import (
 // come from many delivery queues, each for a mailbox database or another mail
 // system (see Destination.Key).
 type Queue interface {
-	// Due returns the jobs that are due at now, oldest first, subject to
+	// Due returns the jobs that are due at now, in a fair order, subject to
 	// limits. It skips suspended queues. next is when to call Due again if
 	// nothing changes; zero or a time far in the future means there's no need
 	// to. Due is only called from one goroutine.
 	Due(now mail.Time, limits Limits) (jobs []Job, next mail.Time, err error)
+	// Started records that a job from the last call to Due has started, and so has
+	// used its application's turn. It's called from the same goroutine as Due.
+	Started(j *Job)
 	// Changed returns a channel that's closed the next time the queue changes.
 	Changed() <-chan struct{}
 	// IsCurrent reports whether the destination is still where its queue's mail

@@ -20,7 +20,7 @@ var (
 	// sizeStatuses blame the message's size.
 	sizeStatuses = []string{"5.2.3", "5.3.4"}
 	// mailboxStatuses, at RCPT, usually mean a disabled or full mailbox.
-	mailboxStatuses = []string{"5.2.1", "5.2.2"}
+	mailboxStatuses = []string{"5.2.1", mailboxFull}
 	// vagueStatuses, including none at all, are given at RCPT both for an unknown
 	// mailbox and for a blocked account.
 	vagueStatuses = []string{"", "5.0.0", "5.1.0", "5.1.4", "5.4.1", "5.4.4", "5.5.0"}
@@ -28,6 +28,8 @@ var (
 	// rejections, an outsider can't provoke them with a message's content.
 	quotaStatuses = []string{"5.4.5", "5.1.90", "5.7.233"}
 )
+
+const mailboxFull = "5.2.2"
 
 // MayConcernAccount reports whether res has a Rejection that doesn't clearly blame
 // the recipient's address, or the message's size or form.
@@ -85,12 +87,17 @@ func holdRejected(j *Job, results []RecipientResult) {
 	}
 }
 
-// rejectsDSNAddress returns mail.Outcome.RejectsAddress for a result of j.
-func rejectsDSNAddress(j *Job, res RecipientResult) bool {
-	if res.held { // so this is its last attempt
+// rejectsAddress returns mail.Outcome.RejectsAddress for a result of j.
+func rejectsAddress(j *Job, res RecipientResult) bool {
+	switch status := res.Reply.Enhanced; {
+	case res.held: // so this is its last attempt
 		return j.IsDSN && j.Outlook.HasWorked && mayRejectAddress(res, res.Rejection)
+	case j.IsDSN:
+		return mayRejectAddress(res, res.Reply)
+	case res.RejectsMessage, status == mailboxFull, j.Outlook.RejectsAll && !slices.Contains(addressStatuses, status):
+		return false
 	}
-	return j.IsDSN && mayRejectAddress(res, res.Reply)
+	return mayRejectAddress(res, res.Reply)
 }
 
 // blameOf returns what res says about our account at j's smart host. It only

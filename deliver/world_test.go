@@ -200,6 +200,8 @@ func (w *world) IsCurrent(to Destination) bool {
 	return !w.moved[to]
 }
 
+func (w *world) Started(*Job) {}
+
 func (w *world) IsStillDue(was *Job, now mail.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

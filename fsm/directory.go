@@ -17,13 +17,14 @@ import (
 // changeDirectory applies Directory, atomically removing and writing objects. A
 // new object may reuse the address of one that the same command removes.
 func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
-	if c.IfVersion != 0 && c.IfVersion != DirectoryVersion(t.Tables, c) {
-		return command.Outdated
-	}
 	if !t.Settings().Boundary.UsesFormat(2) {
+		c.Applications, c.RemoveApplications = nil, nil
 		for i := range c.Groups {
 			c.Groups[i].Mailbox = nil
 		}
+	}
+	if c.IfVersion != 0 && c.IfVersion != DirectoryVersion(t.Tables, c) {
+		return command.Outdated
 	}
 	if err := checkObjects(t, c); err != nil {
 		return command.Reject(501, "5.5.4", "%v", err)
@@ -74,7 +75,15 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 		t.PutRejectedImport(r)
 	}
 
-	return command.Result{Count: len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + removed}
+	for _, key := range c.RemoveApplications {
+		t.DeleteApplication(key)
+	}
+	for _, a := range c.Applications {
+		t.PutApplication(a)
+	}
+
+	written := len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + len(c.Applications)
+	return command.Result{Count: written + removed + len(c.RemoveApplications)}
 }
 
 // ownedAddresses returns the keys of the mailboxes that c may remove, including
@@ -115,6 +124,9 @@ func DirectoryVersion(t tables.Tables, c command.Directory) (version uint64) {
 	}
 	for _, n := range c.Remove {
 		version += t.VersionOf(n.Kind, n.Name)
+	}
+	for _, a := range c.Applications {
+		version += t.VersionOf(ops.Application, a.Name)
 	}
 	return version
 }
@@ -325,7 +337,11 @@ func setNextHops(t *tables.Tx, c command.NextHops) command.Result {
 	if c.IfVersion != 0 && c.IfVersion != NextHopsVersion(t.Tables, c.Put) {
 		return command.Outdated
 	}
-	for _, h := range c.Put {
+	for i := range c.Put {
+		h := &c.Put[i]
+		if !t.Settings().Boundary.UsesFormat(2) {
+			h.RemoveHeaders, h.AddHeaders, h.DKIM = nil, nil, nil
+		}
 		if err := h.Validate(); err != nil {
 			return command.Reject(501, "5.5.4", "next hop %s: %v", h.Address, err)
 		}

@@ -84,13 +84,13 @@ func (f *FSM) View() *tables.View {
 }
 
 // scheduledAttempts tracks the earliest delivery attempt scheduled in each of
-// one member's queues since the last call to TakeScheduled.
+// one member's lanes since the last call to TakeScheduled.
 type scheduledAttempts struct {
 	primary  mail.MemberID
-	earliest map[mail.QueueKey]mail.Time // nil if unknown, which forces a rescan
+	earliest map[tables.Lane]mail.Time // nil if unknown, which forces a rescan
 }
 
-// TakeScheduled returns the queues in which the given primary server has had
+// TakeScheduled returns the lanes in which the given primary server has had
 // delivery attempts scheduled since the previous call, with the earliest
 // attempt time for each. This saves the member from rescanning all its queues
 // after every change. A nil result means that it has to rescan anyway, as on
@@ -98,11 +98,11 @@ type scheduledAttempts struct {
 //
 // TakeScheduled supports only one caller. That caller must open its view after
 // the call, so that the view includes every attempt returned.
-func (f *FSM) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time {
+func (f *FSM) TakeScheduled(primary mail.MemberID) map[tables.Lane]mail.Time {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	scheduled := f.scheduled.earliest
-	f.scheduled = scheduledAttempts{primary: primary, earliest: map[mail.QueueKey]mail.Time{}}
+	f.scheduled = scheduledAttempts{primary: primary, earliest: map[tables.Lane]mail.Time{}}
 	return scheduled
 }
 
@@ -111,12 +111,12 @@ func (f *FSM) recordScheduled(keys []tables.Key) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, k := range keys {
-		primary, queue, at := tables.SplitDueKey(k)
+		primary, lane, at := tables.SplitDueKey(k)
 		if f.scheduled.earliest == nil || primary != f.scheduled.primary {
 			continue
 		}
-		if earliest, ok := f.scheduled.earliest[queue]; !ok || at < earliest {
-			f.scheduled.earliest[queue] = at
+		if earliest, ok := f.scheduled.earliest[lane]; !ok || at < earliest {
+			f.scheduled.earliest[lane] = at
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"mailraft/fsm/tables"
-	"mailraft/internal/mail"
 )
 
 // Whatever happens to the queues, TakeScheduled must report every attempt that
@@ -15,7 +14,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 	}
 
 	type attempt struct {
-		to mail.QueueKey
+		to tables.Lane
 		tables.QueueEntry
 	}
 
@@ -29,8 +28,8 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 			w.step()
 			news, present := w.f.TakeScheduled(primary), map[attempt]bool{}
 			v := w.f.View()
-			for _, to := range v.QueuedDestinations(primary) {
-				for waiting := range v.QueueEntries(primary, to) {
+			for _, to := range v.QueuedLanes(primary) {
+				for waiting := range v.LaneEntries(primary, to, 0) {
 					a := attempt{to, waiting}
 					present[a] = true
 					if known[a] || news == nil {

@@ -76,6 +76,7 @@ func (m *Member) writeMetrics(w metric.Writer) {
 	ingress.WriteMetrics(w, m.smtp, m.smtpPorts.Certificates)
 	report.WriteMilterMetrics(w, m.milters)
 	report.WriteDeliveryMetrics(w, m.deliverer.Counts(), m.queue)
+	report.WriteApplicationMetrics(w, m.deliverer.ApplicationCounts())
 	report.WriteContentMetrics(w, m.content.Stats(), m.replica.Stats(), m.repair)
 }
 

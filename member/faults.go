@@ -46,10 +46,8 @@ func (m *Member) checkFaults() []mail.MemberProblem {
 	}
 
 	setting, settingErr := m.cfg.Deliver.FindUnusable()
-	_, keyErr := m.cfg.SigningKey()
 	add("unusable-setting", setting, settingErr)
 	add("source-address", "", m.checkSources())
-	add("signing-key", "", keyErr)
 	add("settings-file", m.cfg.SettingsFile, m.checkSettingsFile())
 	add("password-checks", "", m.smtp.CheckLogins())
 	add("unsent-alerts", "", m.alerter.Check(),

@@ -12,6 +12,7 @@ import (
 	"mailraft/deliver/maildir"
 	"mailraft/deliver/mx"
 	"mailraft/deliver/remote"
+	"mailraft/deliver/webhook"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -40,7 +41,10 @@ func (m *Member) openMail() error {
 	// health check. If it goes missing after that, its disk probably isn't
 	// mounted.
 	mayCreate := func(path string) bool { return copies.MayCreateMaildir(m.fsm, path) }
+	webhooks := webhook.NewTransport(m.cfg.Deliver.Endpoint)
+	m.onClose(webhooks.Close)
 	m.transports = map[string]deliver.Transport{
+		directory.Webhook: webhooks,
 		directory.Maildir: &maildir.Transport{Host: m.cfg.Hostname, Create: mayCreate},
 	}
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin, BaseAddress: m.queue.BaseAddress}
@@ -98,7 +102,7 @@ func (m *Member) openMail() error {
 		Directory:       queue.Directory{Queue: m.queue, Verifier: m.recipientVerifier},
 		IsOwnAddress:    isOwnAddress,
 		IsOurDomain:     m.queue.IsOurDomain,
-		SenderKey:       directory.SenderKey,
+		Applications:    m.queue.Applications,
 		SubaddressUser:  m.queue.SubaddressUser,
 		Gate:            m.queue,
 		RefusesSessions: m.queue.RefusesSessions,
@@ -168,6 +172,7 @@ func (m *Member) newTransport() *remote.Transport {
 		LookupIP:     net.DefaultResolver.LookupNetIP,
 		Hop:          m.queue.NextHop,
 		Credential:   c.Login,
+		SigningKey:   c.SigningKey,
 	}
 }
 

@@ -81,7 +81,7 @@ func TestResubmission(t *testing.T) {
 // to only one caller, which must be the member's own scheduler.
 type withoutScheduled struct{ queue.State }
 
-func (withoutScheduled) TakeScheduled(mail.MemberID) map[mail.QueueKey]mail.Time { return nil }
+func (withoutScheduled) TakeScheduled(mail.MemberID) map[tables.Lane]mail.Time { return nil }
 
 // messages returns all delivered messages by Message-ID.
 func (h *testBoundary) messages() map[string]string {

@@ -117,6 +117,7 @@ func (m *Member) localReport() api.MemberReport {
 		WarningDetails: slices.Concat(shortages, verifyWarnings),
 		Unreachable:    m.disconnectedPeers(),
 		Hashes:         statehash.Report(m.fsm),
+		Applications:   m.reportApplications(),
 	}
 
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
@@ -147,6 +148,7 @@ func (m *Member) localReport() api.MemberReport {
 	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
 	notices = append(notices, m.settingsFile.Problems()...)
 	notices = append(notices, m.credentialNotices()...)
+	notices = append(notices, m.missingSectionNotices()...)
 	diskDelay := m.stores.ContentWrites.Latency()
 	// r.Notices already holds the greeter's notices, from memberStatus.
 	for _, p := range append(notices, report.DegradationNotices(m.queue, diskDelay)...) {

@@ -140,6 +140,8 @@ func (s *Server) authenticate(cl *client, name, password string, sleep func(time
 	case err == nil:
 		s.stats.countAuth(authOK)
 		cl.user = &user
+		s.identifyApplication(cl, true /* mayRelay */)
+		s.limitedLogins.recordLogin(cl)
 		s.log.Info("authenticated", "session", cl.sessionID, "remote", cl.ipText, "user", user.Name)
 		return nil
 	case !errors.Is(err, users.ErrDenied):

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"mailraft/internal/await"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
@@ -35,6 +36,10 @@ type client struct {
 	authFailures  int         // failed logins on this connection
 
 	certName string // name in the client certificate, if that grants relay access
+
+	application          directory.Application // zero unless it's declared
+	isTrustedApplication bool                  // it's declared, and the client may relay
+	usedConnectionRate   bool                  // the connection counts toward Limits.ConnectionRate
 
 	limitKey       netip.Prefix // what per-client limits are counted by: the IPv4 address or IPv6 /64
 	exempt         bool         // per-client limits don't apply; see Limits.Exempt
@@ -124,6 +129,7 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 
 	cl := clientOf(c)
 	if cl != nil {
+		s.stats.countForApplication(s.stats.RejectedBy, cl)
 		s.reportRejection(cl, stage, c.Command(), line)
 	}
 
@@ -182,7 +188,8 @@ func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	case stage == wire.StageRcpt:
 		env.Recipients = nil // the earlier recipients are still accepted
 	}
-	s.cfg.Rejected(mail.Trace{Address: cl.ipText, Session: cl.sessionID, User: cl.userName()}, env, line)
+	application := cl.applicationName(cl.userName() != "" || cl.inRelayNetwork)
+	s.cfg.Rejected(mail.Trace{Address: cl.ipText, Session: cl.sessionID, User: cl.userName(), Application: application}, env, line)
 }
 
 // sender returns the current transaction's envelope sender as the client gave

@@ -237,7 +237,6 @@ func newServer(cfg Config) *Server {
 	if cfg.IsOwnAddress == nil {
 		cfg.IsOwnAddress = func(_, _ mail.Address) bool { return false }
 	}
-	cfg.SenderKey = directory.SenderKey
 	cfg.IsOurDomain = func(domain string, _ bool) bool { return directory.DomainKey(domain) == "example.org" }
 	if cfg.Rejected == nil {
 		cfg.Rejected = func(mail.Trace, mail.Envelope, string) {}

@@ -36,6 +36,7 @@ type headerParser struct {
 	hops     int                    // number of Received fields
 	isMember func(host string) bool // reports whether host is a cluster member; may be nil
 	ownHops  int                    // those added by cluster members, for Limits.MaxOwnHops
+	passes   int                    // those added by any mailraft cluster
 	// header8Bit is set if a field's value contains non-ASCII bytes. Fields
 	// that will be removed don't count.
 	header8Bit bool
@@ -199,6 +200,9 @@ func (h *headerParser) endField() {
 		// Postfix and Dovecot on a member's host use it too.
 		words := strings.Fields(string(h.text))
 		_, idErr := mail.ParseID(receivedClause(words, "id"))
+		if idErr == nil {
+			h.passes++
+		}
 		if idErr == nil && h.isMember != nil && h.isMember(receivedClause(words, "by")) {
 			h.ownHops++
 		}

@@ -158,7 +158,9 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	if cl.exempt {
 		return nil
 	}
-	if cl.isRateLimited() && !s.rates.connections.Allow(cl.limitKey, cl.connectedAt) {
+	cl.usedConnectionRate = cl.isRateLimited()
+	if cl.usedConnectionRate && !s.rates.connections.Allow(cl.limitKey, cl.connectedAt) {
+		s.limitedLogins.recordRefusal(cl)
 		return s.rejectConnection(addr, reply.ConnectionRate)
 	}
 
@@ -179,9 +181,10 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 // isRateLimited reports whether Limits.MessagesPerSession and the connection,
 // message and recipient rates apply to the client. They don't in a relay
 // network, because most applications never retry. A login brings them back,
-// since they limit the damage from a stolen password.
+// since they limit the damage from a stolen password, unless an administrator has
+// declared the application.
 func (cl *client) isRateLimited() bool {
-	return !cl.exempt && (!cl.inRelayNetwork || cl.user != nil)
+	return !cl.exempt && !cl.isTrustedApplication && (!cl.inRelayNetwork || cl.user != nil)
 }
 
 // rejectConnection counts and logs a rejected connection, and returns the reply
@@ -221,9 +224,11 @@ func (s *Server) checkMessageLimits(cl *client) error {
 		return nil
 	}
 	if maxMessages := s.cfg.Limits.MessagesPerSession; maxMessages > 0 && cl.messages >= maxMessages {
+		s.limitedLogins.recordRefusal(cl)
 		return reply.TooManyMessages.Reply()
 	}
 	if !s.rates.messages.Allow(cl.limitKey, time.Now()) {
+		s.limitedLogins.recordRefusal(cl)
 		return reply.MessageRate.Reply()
 	}
 	return nil
@@ -256,6 +261,7 @@ func (s *Server) reserveMemory(tx *transaction, textBytes int) error {
 // returns an error if it's exceeded.
 func (s *Server) checkRecipientRate(cl *client) error {
 	if cl.isRateLimited() && !s.rates.recipients.Allow(cl.limitKey, time.Now()) {
+		s.limitedLogins.recordRefusal(cl)
 		return reply.RecipientRate.Reply()
 	}
 	return nil

@@ -116,6 +116,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	// in an overlay.
 	submission.Fields = stored.fields
 	submission.Overlay = stored.overlay(edit)
+	submission.Trace.AuthorDomain, submission.Trace.Passes = s.grantedAuthorDomain(&stored.headerParser, edit), stored.passes
 	added := strings.Join(edit.added, "")
 	stored.measureLines([]byte(added))
 	submission.Envelope.MayFold = s.tx.isSubmitted() && stored.hasLongLine
@@ -136,6 +137,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 	}
 
 	s.srv.stats.countReceived(m.Size())
+	s.srv.stats.countForApplication(s.srv.stats.ReceivedBy, s.client)
 	s.logReceived(id, submission, "size", m.Size(),
 		"took_ms", time.Since(receiveStart).Milliseconds(), "commit_ms", time.Since(commitStart).Milliseconds())
 	return reply.Queued.Reply(id), nil
@@ -153,6 +155,9 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	args := append([]any{"id", id.String(), "session", sub.Trace.Session, "message_id", sub.Fields.MessageID,
 		"sender", sub.Envelope.ReversePath, "recipients", len(sub.Envelope.Recipients),
 		"remote", sub.Trace.Address, "protocol", sub.Trace.Protocol, "user", sub.Trace.User}, more...)
+	if s.client.application.Name != "" {
+		args = append(args, "application", s.client.application.Name)
+	}
 	if s.filter != nil { // include the ID that the filters log, and each one's summary of its changes
 		args = append(args, "message", s.filter.ID(), "filtered", strings.Join(sub.Filtered, "; "))
 	}
@@ -196,7 +201,7 @@ type inspector struct {
 
 func (s *session) newInspector(next io.Writer) *inspector {
 	head := headerParser{isMember: s.srv.cfg.IsMember, scan: mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())}}
-	if s.tx.env.Relay { // a stranger's addresses are neither completed nor checked
+	if s.tx.env.Relay || s.client.isRestricted() { // a stranger's addresses are neither completed nor checked
 		head.addressText = map[string][][]byte{}
 	}
 	return &inspector{headerParser: head, next: next, limits: &s.srv.cfg.Limits}

@@ -7,14 +7,16 @@ import (
 	"strings"
 	"sync"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/users"
 )
 
-// This file implements Listener.SenderCheck. The envelope sender has to be one
-// of the user's addresses. The header may also name an outsider, as a contact
-// form does, but not someone else of ours.
+// This file implements Listener.SenderCheck, and an application's list of senders,
+// which replaces it. The envelope sender has to be one of the client's addresses.
+// The header may also name an outsider, as a contact form does, but not someone
+// else of ours.
 
 // UserLister is an optional interface for [Users] that know all their accounts.
 type UserLister interface {
@@ -27,26 +29,52 @@ var _ UserLister = (*users.File)(nil)
 var authorFields = []string{"From", "Sender", "Resent-From", "Resent-Sender"}
 
 // isRestricted reports whether the client's sender addresses are checked.
-func (cl *client) isRestricted() bool { return cl.user != nil && cl.listener.SenderCheck }
+func (cl *client) isRestricted() bool {
+	return len(cl.application.Senders) > 0 || cl.user != nil && cl.listener.SenderCheck
+}
 
 // maySendAs reports whether the client may use a as its own address.
 func (s *Server) maySendAs(cl *client, a mail.Address) bool {
-	if !cl.isRestricted() || slices.Contains(cl.user.Senders, "*") {
-		return true
-	}
-	grants := s.grantsOf(*cl.user)
-	if s.isGranted(grants, a) {
-		return true
-	}
+	return !cl.isRestricted() || s.isGrantedTo(cl, a) || len(cl.application.Senders) == 0 && slices.Contains(cl.user.Senders, "*")
+}
 
+// isGrantedTo reports whether an administrator has given a, or its domain, to a
+// restricted client.
+func (s *Server) isGrantedTo(cl *client, a mail.Address) bool {
 	// Only the directory knows a user's aliases, and whether sales+eu@ is a
 	// subaddress or someone else's mailbox.
-	own, err := mail.ParseAddress(s.addressOf(*cl.user))
-	if err == nil && s.cfg.IsOwnAddress(own, a) {
+	base := withoutDetail(a)
+	if senders := cl.application.Senders; len(senders) > 0 {
+		return directory.Matches(senders, a.String()) || directory.Matches(senders, base.String()) && s.cfg.IsOwnAddress(base, a)
+	}
+
+	grants := s.grantsOf(*cl.user)
+	if isGranted(grants, a) {
 		return true
 	}
-	base := withoutDetail(a)
-	return s.isGranted(grants, base) && s.cfg.IsOwnAddress(base, a)
+	own, err := mail.ParseAddress(s.addressOf(*cl.user))
+	return err == nil && s.cfg.IsOwnAddress(own, a) || isGranted(grants, base) && s.cfg.IsOwnAddress(base, a)
+}
+
+// grantedAuthorDomain returns the value for mail.Trace.AuthorDomain, given the final
+// header, which is the one that h has parsed with e applied. Permission to relay
+// isn't a grant, and nor is "*", since a gateway carries strangers' mail.
+func (s *session) grantedAuthorDomain(h *headerParser, e headerEdit) string {
+	shared := s.client.listener.RewriteSender
+	if !s.tx.isSubmitted() || shared == "" && !s.client.isRestricted() {
+		return ""
+	}
+
+	// A malformed field may yield the same address several times.
+	authors := slices.Compact(editedAddresses(h, e, "From", s.srv.cfg.DefaultDomain))
+	if len(authors) != 1 || h.fromCount > 1 && !e.removes("From") {
+		return ""
+	}
+	a := authors[0]
+	if directory.Key(a) == directory.AddressKey(shared) || s.client.isRestricted() && s.srv.isGrantedTo(s.client, a) {
+		return directory.DomainKey(a.Domain)
+	}
+	return ""
 }
 
 // checkAuthors returns a *mail.Reply if the header that h has parsed, with e
@@ -74,16 +102,15 @@ func (s *session) checkAuthors(h *headerParser, e headerEdit) error {
 // forbiddenAuthors returns a function that reports whether an address is ours,
 // but not the client's to use.
 func (s *session) forbiddenAuthors() func(mail.Address) bool {
-	allGrants := sync.OnceValue(func() []string { return s.srv.allGrants(*s.client.user) })
+	allGrants := sync.OnceValue(func() []string { return s.srv.allGrants(s.client.user) })
 	return func(a mail.Address) bool {
 		isNullAuthor := s.tx.env.ReversePath == "" && a.String() == s.srv.nullAuthor()
 		if isNullAuthor || s.srv.maySendAs(s.client, a) {
 			return false
 		}
 
-		isLoginDomain := s.srv.isGranted(s.srv.domainGrant(*s.client.user), a)
-		return s.srv.cfg.IsOurDomain(a.Domain, isLoginDomain) ||
-			s.srv.isGranted(allGrants(), a) || s.srv.isGranted(allGrants(), withoutDetail(a))
+		isLoginDomain := isGranted(s.srv.domainGrant(s.client.user), a)
+		return s.srv.cfg.IsOurDomain(a.Domain, isLoginDomain) || isGranted(allGrants(), a) || isGranted(allGrants(), withoutDetail(a))
 	}
 }
 
@@ -139,39 +166,45 @@ func (s *session) routedAuthor(h *headerParser) string {
 	return a.String()
 }
 
-// allGrants returns the grants of all users. If they can't be listed, we assume
-// that any address in u's own domain may be someone's.
-func (s *Server) allGrants(u users.User) (grants []string) {
-	lister, ok := s.cfg.Users.(UserLister)
-	if !ok {
-		return s.domainGrant(u)
+// allGrants returns the grants of all applications and users. If the users can't be
+// listed, we assume that any address in u's own domain may be someone's.
+func (s *Server) allGrants(u *users.User) (grants []string) {
+	for _, a := range s.cfg.Applications() {
+		grants = append(grants, a.Senders...)
 	}
 
+	lister, ok := s.cfg.Users.(UserLister)
+	if !ok {
+		return append(grants, s.domainGrant(u)...)
+	}
 	for _, other := range lister.All() {
 		grants = append(grants, s.grantsOf(other)...)
 	}
 	return grants
 }
 
-// domainGrant returns a grant for the whole domain of u's own address.
-func (s *Server) domainGrant(u users.User) []string {
-	_, domain, _ := strings.CutLast(s.addressOf(u), "@")
-	return []string{s.cfg.SenderKey("@" + domain)}
+// domainGrant returns a grant for the whole domain of u's own address, or none if u is nil.
+func (s *Server) domainGrant(u *users.User) []string {
+	if u == nil {
+		return nil
+	}
+	_, domain, _ := strings.CutLast(s.addressOf(*u), "@")
+	return []string{directory.SenderKey("@" + domain)}
 }
 
-// grantsOf returns u's own address and u.Senders, normalized by Config.SenderKey.
+// grantsOf returns u's own address and u.Senders, normalized by directory.SenderKey.
 func (s *Server) grantsOf(u users.User) []string {
-	grants := []string{s.cfg.SenderKey(s.addressOf(u))}
+	grants := []string{directory.SenderKey(s.addressOf(u))}
 	for _, sender := range u.Senders {
-		grants = append(grants, s.cfg.SenderKey(sender))
+		grants = append(grants, directory.SenderKey(sender))
 	}
 	return grants
 }
 
 // isGranted reports whether grants has a or its domain. It ignores "*", which
 // would make every address in the world ours.
-func (s *Server) isGranted(grants []string, a mail.Address) bool {
-	return slices.Contains(grants, s.cfg.SenderKey(a.String())) || slices.Contains(grants, s.cfg.SenderKey("@"+a.Domain))
+func isGranted(grants []string, a mail.Address) bool {
+	return slices.Contains(grants, directory.SenderKey(a.String())) || slices.Contains(grants, directory.SenderKey("@"+a.Domain))
 }
 
 // addressOf returns u's username as an address, appending the default domain if

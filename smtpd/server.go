@@ -13,6 +13,7 @@ import (
 	"github.com/emersion/go-smtp"
 	"github.com/hashicorp/go-hclog"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/limit"
 	"mailraft/internal/mail"
 )
@@ -88,8 +89,9 @@ type Config struct {
 	// IsOurDomain reports whether a domain's addresses belong to our own users.
 	// isLoginDomain is set if it's also the domain of the client's login.
 	IsOurDomain func(domain string, isLoginDomain bool) bool
-	// SenderKey normalizes an address or @DOMAIN, so that equivalent spellings are equal.
-	SenderKey func(string) string
+	// Applications returns the declared applications, which the server won't modify.
+	// If it's nil, there are none.
+	Applications func() []directory.Application
 
 	Resolver Resolver // looks up client hostnames; nil disables lookups
 	SpoolDir string   // holds large messages during filtering; defaults to os.TempDir()
@@ -126,8 +128,9 @@ type Server struct {
 	recipientBytes  atomic.Int64  // memory used by recipients in all open transactions
 	lookupSemaphore chan struct{} // limits concurrent hostname lookups
 
-	authThrottle authThrottle
-	handshakeLog handshakeLog
+	authThrottle  authThrottle
+	limitedLogins limitedLogins
+	handshakeLog  handshakeLog
 
 	ctx           context.Context // for all listeners, connections and uploads; canceled by Close
 	cancel        context.CancelFunc
@@ -145,6 +148,9 @@ type Server struct {
 func New(cfg Config) *Server {
 	cfg.AuthFailureDelay = cmp.Or(cfg.AuthFailureDelay, time.Second)
 	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
+	if cfg.Applications == nil {
+		cfg.Applications = func() []directory.Application { return nil }
+	}
 
 	reserved := cfg.Limits.MaxSessions / 4 // connections that only our own users and servers may use; see isKnown
 	s := &Server{

@@ -84,19 +84,23 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	if err := s.srv.checkReady(); err != nil {
 		return nil, err
 	}
+	mayRelay := s.client.mayRelay(s.conn)
+	s.srv.identifyApplication(s.client, mayRelay)
 	if err := s.srv.checkMaySend(s.client, opts.Size); err != nil {
 		return nil, err
 	}
 	tx := &transaction{accepted: map[string]bool{}, isForwarded: s.conn.IsForwarded, originalClient: s.conn.OriginalClient}
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
-	tx.env.Relay = s.client.mayRelay(s.conn)
+	tx.env.Relay = mayRelay
 	tx.chargedTo = s.client.chargedClient(tx.env.Relay)
 	readMailDSN(&tx.env, opts)
 	var err error
-	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn, from, opts.UTF8)
+	if tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn, from, opts.UTF8); err != nil {
+		return nil, err
+	}
 	s.rewriteEnvelopeSender(tx)
-	return tx, err
+	return tx, s.client.checkBounceAddress(tx)
 }
 
 // chargedClient returns the identity that the client's disk space and recipient
@@ -138,8 +142,7 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 
 // parseSender returns a MAIL command's envelope sender, or "" for the null
 // sender. utf8 is set if the command has the SMTPUTF8 parameter. It returns an
-// error if the address is invalid or the authenticated user isn't allowed to
-// use it.
+// error if the address is invalid or the client isn't allowed to use it.
 func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool) (string, error) {
 	// go-smtp accepts the SMTPUTF8 parameter even if we didn't offer the extension.
 	if utf8 && s.cfg.DisableSMTPUTF8 {
@@ -217,6 +220,9 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 		return err
 	}
 
+	if a := &s.client.application; !a.MaySendTo(text) {
+		return reply.RecipientDenied.Reply(a.Name)
+	}
 	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.chargedTo); err != nil {
 		return err
 	}
@@ -295,6 +301,8 @@ func (s *session) newTrace() mail.Trace {
 		User:      s.client.userName(),
 		Client:    s.tx.chargedTo,
 		Forwarded: s.tx.originalClient,
+
+		Application: s.client.applicationName(s.tx.isSubmitted()),
 	}
 }
 

@@ -36,6 +36,9 @@ type Counts struct {
 	TLSErrors   int64            // failed TLS handshakes
 	Limited     map[string]int64 // rejections and delays caused by a limit, keyed by setting, such as "recipients-max"
 	Commit      Histogram        // time taken to commit each message
+
+	ReceivedBy map[string]int64 // accepted messages, by declared application
+	RejectedBy map[string]int64 // 4xx and 5xx replies, by declared application
 }
 
 // Histogram is a Prometheus-style histogram of durations.
@@ -55,6 +58,7 @@ type stats struct {
 
 func newCounts() Counts {
 	c := Counts{Rejections: map[Rejection]int64{}, Auth: map[string]int64{}, Limited: map[string]int64{}}
+	c.ReceivedBy, c.RejectedBy = map[string]int64{}, map[string]int64{}
 	c.Commit.Buckets = map[float64]uint64{}
 	for _, bound := range commitBounds {
 		c.Commit.Buckets[bound] = 0
@@ -113,6 +117,16 @@ func (s *stats) countRejection(stage string, code int) {
 	s.Rejections[Rejection{Stage: stage, Code: code}]++
 }
 
+// countForApplication adds one to the client's declared application, if it has one.
+// counts must be a field of s.Counts.
+func (s *stats) countForApplication(counts map[string]int64, cl *client) {
+	if name := cl.application.Name; name != "" {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		counts[name]++
+	}
+}
+
 func (s *stats) countLimit(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -132,6 +146,7 @@ func (s *Server) Counts() Counts {
 	c := s.stats.Counts
 	c.Open, c.PerSecond = s.slots.Len(), s.stats.acceptRate.PerSecond()
 	c.Rejections, c.Auth, c.Limited = maps.Clone(c.Rejections), maps.Clone(c.Auth), maps.Clone(c.Limited)
+	c.ReceivedBy, c.RejectedBy = maps.Clone(c.ReceivedBy), maps.Clone(c.RejectedBy)
 	c.Commit.Buckets = maps.Clone(c.Commit.Buckets)
 	return c
 }

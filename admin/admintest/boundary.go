@@ -344,7 +344,7 @@ func (b *Boundary) View() *tables.View { return b.f.View() }
 
 func (b *Boundary) Changed() <-chan struct{} { return b.f.Changed() }
 
-func (b *Boundary) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time {
+func (b *Boundary) TakeScheduled(primary mail.MemberID) map[tables.Lane]mail.Time {
 	return b.f.TakeScheduled(primary)
 }
 

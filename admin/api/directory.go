@@ -18,6 +18,7 @@ type (
 	Mailbox      = directory.Mailbox
 	AddressGroup = directory.Group
 	NextHop      = directory.NextHop
+	Application  = directory.Application
 	SenderRoute  = directory.SenderRoute
 	Copy         = tables.Copy
 )
@@ -75,13 +76,14 @@ type RecipientsRequest struct {
 // Without a mode, entries are created or updated as needed.
 type DirectoryRequest struct {
 	ChangeRequest
-	Mode      ops.Op         `json:"mode,omitempty"`
-	Domains   []Domain       `json:"domains,omitempty"`
-	Mailboxes []Mailbox      `json:"mailboxes,omitempty"`
-	Groups    []AddressGroup `json:"groups,omitempty"`
-	NextHops  []NextHop      `json:"next_hops,omitempty"`
-	Remove    []ObjectName   `json:"remove,omitempty"`
-	Force     bool           `json:"force,omitempty"` // remove entries that are in use, or stop accepting unlisted addresses
+	Mode         ops.Op         `json:"mode,omitempty"`
+	Domains      []Domain       `json:"domains,omitempty"`
+	Mailboxes    []Mailbox      `json:"mailboxes,omitempty"`
+	Groups       []AddressGroup `json:"groups,omitempty"`
+	NextHops     []NextHop      `json:"next_hops,omitempty"`
+	Applications []Application  `json:"applications,omitempty"`
+	Remove       []ObjectName   `json:"remove,omitempty"`
+	Force        bool           `json:"force,omitempty"` // remove entries that are in use, or stop accepting unlisted addresses
 	// For a request that replaces a single entry: fail unless the entry still
 	// has this version.
 	IfVersion string `json:"if_version,omitempty"`
@@ -89,7 +91,7 @@ type DirectoryRequest struct {
 
 // ObjectName identifies a directory entry to remove.
 type ObjectName struct {
-	Kind ops.Object `json:"kind"` // domain, mailbox, group or next-hop
+	Kind ops.Object `json:"kind"` // domain, mailbox, group, next-hop or application
 	Name string     `json:"name"`
 }
 
@@ -103,6 +105,8 @@ type Document struct {
 	Mailboxes  []DocumentMailbox  `json:"mailboxes"`
 	Groups     []DocumentGroup    `json:"groups"`
 	NextHops   []NextHop          `json:"next_hops"`
+	// An export omits this list if it's empty, so that version 0.9.0 can import the file.
+	Applications []Application `json:"applications,omitzero"`
 }
 
 // DocumentDatabase is a database in an exported or imported file. The file

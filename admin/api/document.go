@@ -45,7 +45,7 @@ func (r *ImportRequest) check(data []byte) error {
 
 func (r *DirectoryRequest) check(data []byte) error {
 	return cmp.Or(
-		checkEntries(data, "", Document{Domains: r.Domains, NextHops: r.NextHops}),
+		checkEntries(data, "", Document{Domains: r.Domains, NextHops: r.NextHops, Applications: r.Applications}),
 		checkUnique(data, "/mailboxes", r.Mailboxes, Mailbox.Key),
 		checkUnique(data, "/groups", r.Groups, AddressGroup.Key),
 	)
@@ -62,6 +62,7 @@ func checkEntries(data []byte, root jsontext.Pointer, doc Document) error {
 		checkUnique(data, root+"/mailboxes", doc.Mailboxes, DocumentMailbox.Key),
 		checkUnique(data, root+"/groups", doc.Groups, DocumentGroup.Key),
 		checkUnique(data, root+"/next_hops", doc.NextHops, NextHop.Key),
+		checkUnique(data, root+"/applications", doc.Applications, Application.Key),
 	)
 	for i, x := range doc.Databases {
 		err = cmp.Or(err, checkCopies(data, entryOf(root+"/databases", i), x.Copies))

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -31,6 +32,7 @@ var FilterHelp = map[string]string{
 	"sender":      "sender `ADDRESS`, @DOMAIN, or <> for the null sender; * is a wildcard",
 	"recipient":   "recipient `ADDRESS` or @DOMAIN; * is a wildcard",
 	"user":        "sender's login `NAME`; * is a wildcard",
+	"application": "`NAME` of the sender's application or, if that isn't declared, its login or IP address",
 	"client":      "client `IP` address; for the queue and Safety Net, also a network or user shown by \"status\"",
 	"subject":     "whole `WORDS` that must all appear in the subject",
 	"search":      "`WORDS` that must all appear in the sender, a recipient, the subject or the upstream Postfix queue ID",
@@ -55,8 +57,8 @@ var FilterHelp = map[string]string{
 // FilterNames lists the filters for messages in the queue, the Safety Net and
 // the tracking records.
 var FilterNames = []string{
-	"id", "address", "sender", "recipient", "user", "client", "message_id", "subject", "search", "database", "queue", "state",
-	"older_than", "newer_than", "size", "member", "request", "error_match", "start", "end", "limit",
+	"id", "address", "sender", "recipient", "user", "application", "client", "message_id", "subject", "search", "database", "queue",
+	"state", "older_than", "newer_than", "size", "member", "request", "error_match", "start", "end", "limit",
 }
 
 // TimeFilters lists the filters that take a [Moment].
@@ -76,6 +78,8 @@ type Filter struct {
 	Sender    string    `json:"Sender"`
 	Recipient string    `json:"Recipient"`
 	User      string    `json:"User"` // login name, which may or may not be an address
+	// Application is normalized by directory.ApplicationKey.
+	Application string `json:"Application,omitempty"`
 	// Client is an IP address, or the username or network that the message's
 	// disk space is charged to.
 	Client    string `json:"Client"`
@@ -190,6 +194,9 @@ func (f *Filter) setField(name, text string) (err error) {
 		if len(strings.Fields(text)) > maxWords || strings.Count(text, "*") > maxWildcards {
 			err = BadRequestf("a search is limited to %d words and %d wildcards", maxWords, maxWildcards)
 		}
+
+	case "application":
+		f.Application = directory.ApplicationKey(text)
 
 	case "client":
 		f.Client = text

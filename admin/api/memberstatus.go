@@ -102,6 +102,15 @@ type Notice struct {
 	mail.MemberProblem
 }
 
+// ApplicationReport is what one member knows about applications and logins.
+type ApplicationReport struct {
+	WithoutLogin  []string `json:"without_login,omitempty"`  // applications that no client of the member can match
+	LimitedLogins []string `json:"limited_logins,omitempty"` // logins that a rate limit has recently refused
+	// Granted and Unsigned hold the later of the times in deliver.ApplicationCounts, by application.
+	Granted  map[string]mail.Time `json:"granted,omitempty"`
+	Unsigned map[string]mail.Time `json:"unsigned,omitempty"`
+}
+
 // MemberReport is the report that each member gives the others about itself. It
 // isn't exposed through the API, because not every API user is allowed to read
 // the settings.
@@ -125,6 +134,8 @@ type MemberReport struct {
 	Out []Outflow `json:"out,omitempty"`
 	// Bouncing lists the destinations that have rejected all its recent deliveries.
 	Bouncing []BounceRun `json:"bouncing,omitempty"`
+	// Applications is empty in version 0.9.0.
+	Applications ApplicationReport `json:"applications,omitzero"`
 	// Shortages describes shared resources that are running short, such as SMTP
 	// sessions, and what the member is doing about it.
 	Shortages []string `json:"shortages,omitempty"`

@@ -22,6 +22,7 @@ type Message struct {
 	Size            int64     `json:"size"`   // in bytes
 	MessageID       string    `json:"message_id,omitempty"`
 	Subject         string    `json:"subject,omitempty"`
+	Application     string    `json:"application,omitempty"` // declared application, or else the login or IP address of submitted mail
 	Accepted        mail.Time `json:"accepted"`
 	Finished        mail.Time `json:"finished,omitzero"`     // when the last recipient reached a final state
 	NextAttempt     mail.Time `json:"next_attempt,omitzero"` // earliest next attempt for any recipient
@@ -54,6 +55,8 @@ type MessageDetail struct {
 	RewrittenFrom string                    `json:"rewritten_from,omitempty"` // sender that the client gave, if rewrite-sender replaced it
 	ForwardedID   string                    `json:"forwarded_id,omitempty"`   // queue ID on the upstream mail server (XFORWARD)
 	User          string                    `json:"user,omitempty"`           // username that the client authenticated as
+	AuthorDomain  string                    `json:"author_domain,omitempty"`  // domain of the From address, if it was granted to the client
+	Webhook       string                    `json:"webhook,omitempty"`        // for an event, the webhook that it's posted to
 	Helo          string                    `json:"helo,omitempty"`           // name given in HELO or EHLO
 	Session       string                    `json:"session,omitempty"`        // SMTP session ID, as shown in the log
 	EnvelopeID    string                    `json:"envelope_id,omitempty"`    // ENVID parameter (RFC 3461)
@@ -68,8 +71,8 @@ type MessageDetail struct {
 	Recipients    []Recipient               `json:"recipients"`
 	Events        []Event                   `json:"events"`
 	// The earliest time at which pending recipients will fail, or a finished
-	// message will leave the Safety Net. Omitted while the message is
-	// suspended.
+	// message will leave the Safety Net. Omitted while the message or its
+	// application is suspended, and for a queued event about a failure.
 	Expires mail.Time `json:"expires,omitzero"`
 	// whether the primary server's copy has expired from the Safety Net,
 	// leaving only the shadow server's

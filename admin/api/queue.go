@@ -69,8 +69,9 @@ type Grouping string
 // Groupings for a queue summary. ByDatabase and ByDomain use the recipient's
 // database and domain, and ByDestination its queue, which may also be a next
 // hop. ByMember uses the member that delivers the message, BySender the
-// envelope sender, and ByUser the authenticated user who submitted it.
+// envelope sender, and ByUser and ByApplication the client that submitted it.
 const (
+	ByApplication Grouping = "application"
 	ByDatabase    Grouping = "database"
 	ByDestination Grouping = "destination"
 	ByDomain      Grouping = "domain"
@@ -83,5 +84,5 @@ const (
 
 // Groupings returns all valid groupings.
 func Groupings() []Grouping {
-	return []Grouping{ByDatabase, ByDestination, ByDomain, ByError, ByMember, BySender, ByState, ByUser}
+	return []Grouping{ByApplication, ByDatabase, ByDestination, ByDomain, ByError, ByMember, BySender, ByState, ByUser}
 }

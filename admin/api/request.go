@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 )
@@ -84,6 +85,23 @@ type RequestFilter struct {
 	// ID of the resubmit request created by a failover; selects the mail that
 	// request failed to restore
 	Unrestored string `json:"unrestored,omitempty"`
+	RelayFilter
+}
+
+// RelayFilter selects mail for next hops, rather than for mailboxes.
+type RelayFilter struct {
+	Relayed bool `json:"relayed,omitempty"` // select relayed mail; required by next_hop and application
+	// the mail's route, even if its fallback took the mail; "mx:" matches all MX domains
+	NextHop     directory.Addr `json:"next_hop,omitempty"`
+	Application string         `json:"application,omitempty"` // declared application, or else a login or IP address
+}
+
+// Describe summarizes f, or returns "" if it doesn't select relayed mail.
+func (f RelayFilter) Describe() string {
+	if !f.Relayed {
+		return ""
+	}
+	return "relayed mail" + phrase.Prefix(" from application ", f.Application) + phrase.Prefix(" for ", f.NextHop.String())
 }
 
 // DescribeIDs summarizes the filter's queue IDs as the first one plus a count
@@ -151,6 +169,10 @@ const (
 	SkipExternal    SkipReason = "external"
 	SkipAlias       SkipReason = "alias"
 	SkipReused      SkipReason = "reused"
+	SkipResent      SkipReason = "resent"
+	SkipUnknown     SkipReason = "unknown"
+	SkipForbidden   SkipReason = "forbidden"
+	SkipUnrouted    SkipReason = "unrouted"
 )
 
 // ServedBy counts the recipients whose mail one member resubmits.
@@ -170,6 +192,10 @@ type ServedBy struct {
 //   - "external": the address now resolves to an external recipient.
 //   - "alias": the address is now an alias or group.
 //   - "reused": the mailbox was removed and added again, and may have a new owner.
+//   - "resent": an earlier request has resent the relayed message.
+//   - "unknown": the next hop said that the recipient doesn't exist.
+//   - "forbidden": the application may no longer send to the recipient.
+//   - "unrouted": the relayed address no longer has a next hop.
 type SkipCount struct {
 	Reason SkipReason `json:"reason"`
 	Count  int        `json:"count"`
@@ -233,7 +259,8 @@ type RequestTotal struct {
 }
 
 // CreateResubmitRequest is the body of POST /v1/requests. At least one of
-// database, recipients, sender, message_id, ids and unrestored is required.
+// database, recipients, sender, message_id, ids and unrestored is required. With
+// relayed, it's one of start, message_id and ids instead.
 // correlation_id is free-form text to store with the request, such as a ticket
 // number.
 type CreateResubmitRequest struct {
@@ -262,6 +289,9 @@ type CreateResubmitRequest struct {
 	// ID of the resubmit request created by a failover. Selects only the mail
 	// that request failed to restore.
 	Unrestored string `json:"unrestored,omitempty"`
+	RelayFilter
+	// The cluster name, to confirm that recipients of relayed mail may get duplicates.
+	Confirm string `json:"confirm,omitempty"`
 }
 
 // check rejects selectors such as "recipients" that are present but empty or
@@ -273,7 +303,9 @@ func (*CreateResubmitRequest) check(data []byte) error {
 	if err := json.Unmarshal(data, &fields); err != nil {
 		return err
 	}
-	for _, name := range []string{"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to", "unrestored"} {
+	for _, name := range []string{
+		"ids", "database", "recipients", "sender", "message_id", "start", "end", "resubmit_to", "unrestored", "next_hop", "application",
+	} {
 		value, isPresent := fields[name]
 		list, isList := value.([]any)
 		isEmpty := value == nil || value == "" || isList && len(list) == 0

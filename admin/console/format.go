@@ -158,6 +158,9 @@ func describeDestination(queue mail.QueueKey) (name, kind string) {
 		if hop == directory.AnyMX {
 			return "Other domains", "via MX lookup"
 		}
+		if hop.IsWebhook() {
+			return hop.Target(), "webhook"
+		}
 		name = strings.TrimPrefix(hop.String(), hop.Scheme()+"://")
 		return strings.TrimSuffix(name, ":"+smtpPort), "next hop"
 	}

@@ -54,6 +54,9 @@ func describeRequest(snap snapshot, r *api.Request) requestLine {
 	if r.NoMatch {
 		l.Mark = markWarn
 	}
+	if r.Relayed {
+		l.Target = r.RelayFilter.Describe()
+	}
 	l.Target += phrase.Prefix(", redirected to ", r.ResubmitTo)
 	if r.RemainingTime > 0 {
 		l.LeftText = formatAbout(r.RemainingTime)

@@ -369,7 +369,7 @@ func (d *draft) removeAddresses(objects []api.ObjectName) {
 			d.removeMailbox(n.Name)
 		case ops.Group:
 			d.removeGroup(n.Name)
-		case ops.Domain, ops.NextHop: // handled by addDomains and removeNextHops
+		case ops.Domain, ops.NextHop, ops.Application: // these have their own steps
 		default:
 			d.fail(n.Kind, n.Name, api.Invalidf("unknown object type %q", n.Kind))
 		}

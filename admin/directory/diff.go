@@ -27,6 +27,8 @@ func ChangedSettings(v *tables.View, old, next api.Document) api.Document {
 		Domains:    changedObjects(old.Domains, next.Domains, api.Domain.Key),
 		Mailboxes:  changedObjects(old.Mailboxes, next.Mailboxes, api.DocumentMailbox.Key),
 		Groups:     changedObjects(old.Groups, next.Groups, api.DocumentGroup.Key),
+
+		Applications: changedObjects(old.Applications, next.Applications, api.Application.Key),
 	}
 
 	// Restore next hops that were removed by command. Otherwise a route that the
@@ -162,6 +164,9 @@ func shouldRemoveUndeclared(v *tables.View, n api.ObjectName) bool {
 	switch n.Kind {
 	case ops.Domain:
 		_, exists := v.StoredDomain(n.Name)
+		return exists
+	case ops.Application:
+		_, exists := v.Application(n.Name)
 		return exists
 	case ops.Mailbox:
 		m, exists := knownMailbox(v, n.Name)

@@ -69,6 +69,9 @@ func FindSurplus(v *tables.View, doc api.Document, prune bool) (s Removals, warn
 			s.Objects = append(s.Objects, api.ObjectName{Kind: kind, Name: name})
 		}
 	}
+	for _, x := range v.Applications() {
+		addIfSurplus(ops.Application, x.Name, x.Key(), doc.Applications != nil)
+	}
 	for x := range v.NextHops() {
 		addIfSurplus(ops.NextHop, string(x.Address), string(x.Key()), doc.NextHops != nil)
 	}
@@ -89,6 +92,9 @@ func FindSurplus(v *tables.View, doc api.Document, prune bool) (s Removals, warn
 // its key, so that differences in spelling such as case don't matter.
 func objectKeys(doc api.Document) map[api.ObjectName]bool {
 	listed := map[api.ObjectName]bool{}
+	for _, x := range doc.Applications {
+		listed[api.ObjectName{Kind: ops.Application, Name: x.Key()}] = true
+	}
 	for _, x := range doc.NextHops {
 		listed[api.ObjectName{Kind: ops.NextHop, Name: string(x.Key())}] = true
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/admin/planning"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/phrase"
@@ -26,8 +27,7 @@ func (d *draft) settleKind(old, next api.Domain) api.Domain {
 	case d.view.Settings().Boundary.UsesFormat(2):
 		next.AnyClient = next.AnyClient || old.AnyClient && next.Kind == api.Relay
 	case next.Kind == api.Outgoing:
-		d.fail(ops.Domain, next.Name, api.Conflictf(
-			"domain %s: outgoing domains need format 2; upgrade all members, then run: mailraft boundary finish-upgrade", next.Name))
+		d.fail(ops.Domain, next.Name, planning.RequireFormat2(d.view, "domain "+next.Name+": outgoing domains"))
 	default:
 		next.AnyClient = false // format 1 can't store it
 	}

@@ -14,7 +14,6 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
-	"mailraft/internal/limit"
 	"mailraft/internal/mail/ops"
 )
 
@@ -262,6 +261,9 @@ func (d *draft) addNextHops(hops []api.NextHop) {
 		if invalid == nil && x.MaxConnections != old.MaxConnections { // members that joined since mustn't block other changes
 			invalid = view.CheckConnectionLimit(d.view, x)
 		}
+		if problem := planning.RequireFormat2(d.view, "header changes and DKIM signatures"); problem != nil && x.EditsMail() {
+			d.fail(ops.NextHop, x.Address.String(), problem)
+		}
 		item := api.ChangeItem{Kind: ops.NextHop, Name: x.Address.String(), From: old.Settings(), To: x.Settings()}
 		item = d.checkChange(item, ok, invalid, noDatabase)
 
@@ -286,8 +288,5 @@ func checkNextHop(h api.NextHop) error {
 	if h.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(h.CA)) {
 		return errors.New("ca: no PEM certificate found")
 	}
-	if rate, _ := limit.ParseRate(h.Rate); h.Rate != "" && rate.IsZero() {
-		return fmt.Errorf("rate: %q is not a rate such as 30/1m; leave it empty for no limit", h.Rate)
-	}
-	return nil
+	return checkRate(h.Rate)
 }

@@ -1,5 +1,5 @@
-// Package directory plans changes to the directory (domains, mailboxes, groups
-// and next hops), and to the databases and parameters that it depends on.
+// Package directory plans changes to the directory (domains, mailboxes, groups,
+// next hops and applications), and to the databases and parameters that it depends on.
 // Mistakes here cause bounces, so it validates a whole change before anything
 // is committed. It never changes the state itself.
 //
@@ -72,7 +72,7 @@ type Options struct {
 
 // Removals lists what a plan removes. See [FindSurplus] and [FindUndeclared].
 type Removals struct {
-	Objects []api.ObjectName // next hops, domains, mailboxes and groups
+	Objects []api.ObjectName // applications, next hops, domains, mailboxes and groups
 
 	parameters []string // to reset; only those with non-default values
 	databases  []tables.Database
@@ -122,6 +122,7 @@ func Plan(c Cluster, doc api.Document, opts Options) (Result, error) {
 		return Result{}, err
 	}
 
+	d.addApplications(doc.Applications) // first, so that no new route is ever unrestricted
 	d.addNextHops(doc.NextHops)
 	d.addDomains(doc.Domains, opts.Remove.Objects)
 	d.removeNextHops(doc)

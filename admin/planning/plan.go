@@ -90,6 +90,15 @@ func AddOrSetItem(item api.ChangeItem, exists bool) api.ChangeItem {
 // IsChange reports whether i changes its object.
 func IsChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action != ops.None }
 
+// RequireFormat2 returns a problem if the cluster still uses format 1, in which the
+// state machine would ignore a feature. features names it, in the plural.
+func RequireFormat2(v *tables.View, features string) *api.Problem {
+	if v.Settings().Boundary.UsesFormat(2) {
+		return nil
+	}
+	return api.Conflictf("%s need format 2; upgrade all members, then run: mailraft boundary finish-upgrade", features)
+}
+
 // Confirmation is an administrator's consent to a loss of mail.
 type Confirmation struct {
 	Name   string // what they typed, as in --confirm DB1

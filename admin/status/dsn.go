@@ -23,8 +23,8 @@ import (
 // Instead, we look for old DSNs in the replicated queue. That way every member
 // reports the same problem, and it clears once the DSNs have been sent.
 
-// stuckDSNs summarizes the DSNs that notification-next-hop has failed to accept and
-// that have been queued for at least maxUnusable.
+// stuckDSNs summarizes the DSNs that notification-next-hop or a webhook has failed to
+// accept, and that have been queued for at least maxUnusable.
 type stuckDSNs struct {
 	count  int
 	oldest mail.Time

@@ -130,6 +130,10 @@ type facts struct {
 
 	limitedHops []limitedHop // see limits.go
 
+	applications      []api.Application           // those that are declared
+	applicationQueues map[string]applicationQueue // by name
+	stuckEvents       map[string]stuckDSNs        // by webhook
+
 	apiClients  []tables.Peer          // enrolled API clients, such as mailbox servers
 	siteRecords map[string]siteRecords // mailbox server reports by database; omits databases with none
 }

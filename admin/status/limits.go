@@ -36,22 +36,25 @@ func findLimitedHops(v *tables.View, q *queueScan) (hops []limitedHop) {
 	return hops
 }
 
-// addToRelayBacklog records how long m has been overdue at each next hop.
-func (q *queueScan) addToRelayBacklog(settings *tables.Settings, m *tables.Message) {
-	if m.Suspension != nil {
-		return
-	}
+// addToRelayBacklog records how long m has been overdue at each smart host, unless
+// its application has a rate that explains it.
+func (q *queueScan) addToRelayBacklog(v *tables.View, m *tables.Message) {
 	for r := range m.PendingRecipients() {
-		since := max(r.NextAttempt, m.Accepted, q.quorumSince)
-		isSmartHost := r.NextHop != "" && !r.NextHop.IsMX()
-		if !isSmartHost || q.now.Sub(since) < maxOverdue || settings.IsSuspended(r.Destination()) {
-			continue
-		}
-		hop := directory.HopOf(r.Destination()).Key()
-		if known, ok := q.relayDueSince[hop]; !ok || since < known {
-			q.relayDueSince[hop] = since
+		if since := q.relayOverdueSince(v.Settings(), m, r); since != 0 && !r.NextHop.IsMX() && v.PolicyFor(m).Rate == "" {
+			hop := directory.HopOf(r.Destination()).Key()
+			q.relayDueSince[hop] = earliest(q.relayDueSince[hop], since)
 		}
 	}
+}
+
+// relayOverdueSince returns when m's pending recipient r became due, if it's for a
+// next hop and has waited maxOverdue since. Otherwise it returns zero.
+func (q *queueScan) relayOverdueSince(settings *tables.Settings, m *tables.Message, r *tables.Recipient) mail.Time {
+	since := max(r.NextAttempt, m.Accepted, q.quorumSince)
+	if r.NextHop == "" || q.now.Sub(since) < maxOverdue || m.Suspension != nil || settings.Holds(m.LaneIn(r.Destination())) {
+		return 0
+	}
+	return since
 }
 
 // backlogNotes describes the mail that's waiting for a limit, as a newsletter
@@ -66,6 +69,13 @@ func (e *evaluator) backlogNotes() (notes []string) {
 }
 
 func (e *evaluator) evaluateLimits() {
+	for _, a := range e.applications {
+		if since := e.applicationQueues[a.Name].dueSince; a.Rate != "" && since != 0 && e.now.Sub(since) >= e.MessageExpirationTimeout/2 {
+			key := "mail from application " + a.Name + " is backing up"
+			e.warnWithKey(key, key+": the oldest has waited "+e.formatAge(since),
+				advise("See whether its rate is too low", "mailraft directory application list", a.Name))
+		}
+	}
 	for _, h := range e.limitedHops {
 		if h.tooFewConnections != nil {
 			e.warn(h.address+" may get too many connections: "+h.tooFewConnections.Error(),

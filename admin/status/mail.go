@@ -48,6 +48,7 @@ var salvageContent = advise("If an old disk is readable, salvage the content fro
 func (e *evaluator) evaluateMail() {
 	e.evaluateDatabases()
 	e.evaluateDSNs()
+	e.evaluateWebhooks()
 	e.evaluateDestinations()
 	e.evaluateLimits()
 	e.evaluateSmartHosts()

@@ -66,6 +66,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writeServerMetrics(w, &st)
 	writeRequests(w, &st.Requests)
 	writeQueue(w, q)
+	writeApplications(w, v, q)
 	writeDestinations(w, &st)
 	writeSafetyNet(w, &st.SafetyNet)
 	writeDeliveries(w, v, r.State.Coverage())

@@ -131,6 +131,8 @@ type queueScan struct {
 	stuckOnError, stuckOnQuota stuckMailboxes               // mailboxes with mail deferred for hours, due to an error or their quota
 	held                       map[directory.Addr]*heldMail // see smarthost.go
 	relayDueSince              map[directory.Addr]mail.Time // by key; see limits.go
+	applications               map[string]applicationQueue  // by name, declared or not
+	stuckEvents                map[string]stuckDSNs         // by webhook
 	longSuspended              int                          // messages that an administrator suspended more than maxSuspension ago
 }
 
@@ -156,6 +158,8 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 		byDestination: map[mail.QueueKey]int{},
 		held:          map[directory.Addr]*heldMail{},
 		relayDueSince: map[directory.Addr]mail.Time{},
+		applications:  map[string]applicationQueue{},
+		stuckEvents:   map[string]stuckDSNs{},
 	}
 
 	q.addMessages(v, maxMessages)
@@ -185,13 +189,14 @@ func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 				return
 			}
 			state := view.StateOf(m, q.now)
-			q.addToTotal(m, state)
+			q.addToTotal(v.Settings(), m, state)
 			q.addToMetricSums(m, state)
 			q.addToDestinations(m)
 			q.addToStuckDSNs(m)
 			q.addToMailboxes(m)
 			q.addToHeld(v.Settings(), m)
-			q.addToRelayBacklog(v.Settings(), m)
+			q.addToRelayBacklog(v, m)
+			q.addToApplications(v.Settings(), m)
 		}
 	}
 }
@@ -238,7 +243,7 @@ func recentlyDeliveredTo(v *tables.View) map[string]bool {
 	return databases
 }
 
-func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
+func (q *queueScan) addToTotal(settings *tables.Settings, m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
 
@@ -250,7 +255,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	case api.StatePoison:
 		q.total.Poison++
 	case api.StateReady:
-		if database := q.overdueDatabase(m); database != "" {
+		if database := q.overdueDatabase(m); database != "" && !settings.HoldsApplication(m.Trace.Application) {
 			q.overdue[database]++
 		}
 	}

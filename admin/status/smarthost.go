@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
@@ -67,7 +68,7 @@ func (q *queueScan) addToHeld(settings *tables.Settings, m *tables.Message) {
 			h.newest, h.reply = m.Accepted, *r.Reply
 		}
 		expires := max(settings.BounceTime(m, queue), settings.Boundary.GraceFor(m.Accepted))
-		if m.Suspension == nil && !settings.IsSuspended(queue) && (h.expires == 0 || expires < h.expires) {
+		if m.Suspension == nil && !settings.Holds(m.LaneIn(queue)) && (h.expires == 0 || expires < h.expires) {
 			h.expires = expires
 		}
 	}
@@ -126,16 +127,19 @@ func (e *evaluator) evaluateUnreturned() {
 		retention = "Until the upgrade is finished, its content is only kept for " + mail.FormatDuration(e.SafetyNetHoldTime) +
 			" after it expired (safety-net-hold-time)."
 	}
+	fixes := []fix{advise("See which mail has to be sent again", "mailraft message track --state failed,expired").withEffect(retention)}
+	if e.relay.keepsUnreturned {
+		fixes = append(fixes, advise("Once the next hop works, count it; then repeat with --confirm to send it",
+			"mailraft resubmit add --relayed --bounced --dry-run --start", u.From.Std().Format(time.RFC3339)))
+	}
+
 	const key = "mail was neither relayed nor returned, so its senders were not notified"
 	e.add(problem{
 		key:    key,
 		extent: u.Recipients,
 		text: fmt.Sprintf("%s: %s of mail accepted between %s and %s",
 			key, english.Plural(u.Recipients, "recipient", ""), u.From, u.Until),
-		fixes: []fix{
-			advise("See which mail has to be sent again", "mailraft message track --state failed,expired").withEffect(retention),
-			advise("Then dismiss this warning", "mailraft boundary confirm-loss"),
-		},
+		fixes: append(fixes, advise("Then dismiss this warning", "mailraft boundary confirm-loss")),
 	})
 }
 

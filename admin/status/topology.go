@@ -177,7 +177,7 @@ func (e *evaluator) describeStandIns() (text string) {
 // mailboxes and routing. Unlike problems, these don't affect the cluster's health.
 func (e *evaluator) collectWarnings() []string {
 	return slices.Concat(e.witnessSpaceWarnings(), e.locationWarnings(), e.fullMailboxWarnings(),
-		e.bounceRouteWarnings(), e.domains.notes(), e.heldMailNotes(), e.backlogNotes())
+		e.bounceRouteWarnings(), e.domains.notes(), e.heldMailNotes(), e.backlogNotes(), e.applicationNotes())
 }
 
 // witnessSpaceWarnings warns about any witness whose disk would fill up during

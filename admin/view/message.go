@@ -64,6 +64,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		Size:            m.Content.Size,
 		MessageID:       m.Fields.MessageID,
 		Subject:         m.Fields.Subject,
+		Application:     m.Trace.Application,
 		Accepted:        m.Accepted,
 		Finished:        m.Finished,
 		Primary:         n.Name(m.Primary),
@@ -117,6 +118,8 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		RewrittenFrom: m.Envelope.RewrittenFrom,
 		ForwardedID:   m.Trace.Forwarded.ID,
 		User:          m.Trace.User,
+		AuthorDomain:  m.Trace.AuthorDomain,
+		Webhook:       m.Envelope.Webhook,
 		Helo:          m.Trace.Helo,
 		Session:       m.Trace.Session,
 		EnvelopeID:    m.Envelope.EnvelopeID,
@@ -171,13 +174,13 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 
 // expiryOf returns the earliest time at which m will expire from the queue or,
 // if it's finished, from the Safety Net. An outage or an open resubmit request
-// can postpone this. It returns zero for a suspended message, which never
-// expires.
+// can postpone this. It returns zero for suspended mail and failure events,
+// which never expire.
 func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	switch {
 	case !m.Active():
 		return m.HoldStart().Add(v.Params().SafetyNetHoldTime)
-	case m.Suspension != nil:
+	case m.Suspension != nil, v.Settings().HoldsApplication(m.Trace.Application), m.IsEvent() && !m.Envelope.IsUpdate:
 		return 0
 	}
 	// Mail gets a grace period before bouncing when its queue is resumed. With

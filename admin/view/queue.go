@@ -18,8 +18,8 @@ import (
 
 // QueueName resolves a name typed by an administrator to a full queue key. It
 // accepts the keys themselves (db/NAME for a database's new mail, resubmit/NAME
-// for mail being redelivered to it, relay/NEXTHOP, "fail" and "unrouted") as
-// well as these shorthands:
+// for mail being redelivered to it, relay/NEXTHOP, "fail", "unrouted" and
+// application/NAME) as well as these shorthands:
 //   - a database name, such as "DB1" for "db/DB1"
 //   - a next hop, such as smtp://host or mx:example.org, for its relay queue
 //   - the empty string, for all queues
@@ -33,12 +33,14 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 		return key, nil
 	case key.Kind() == mail.QueueRelay:
 		return relayQueue(v, directory.HopOf(key))
-	case strings.Contains(name, "://"), directory.Addr(name).IsMX():
+	case key.Kind() == mail.QueueApplication && key.Name() != "":
+		return mail.QueueApplication.Key(directory.ApplicationKey(key.Name())), nil
+	case strings.Contains(name, "://"), directory.Addr(name).IsWebhook(), directory.Addr(name).IsMX():
 		return relayQueue(v, directory.Addr(name))
 	case !strings.Contains(name, "/"):
 		key = mail.QueueDatabase.Key(name)
 	case key.Kind() != mail.QueueDatabase && key.Kind() != mail.QueueResubmit:
-		return "", api.BadRequestf("queue %q: want db/NAME, resubmit/NAME or relay/NEXTHOP, as shown by queue list", name)
+		return "", api.BadRequestf("queue %q: want db/NAME, resubmit/NAME, relay/NEXTHOP or application/NAME, as shown by queue list", name)
 	}
 	d, ok := v.Database(key.Name())
 	if !ok {

@@ -131,6 +131,8 @@ func requestFilter(r tables.Request) api.RequestFilter {
 		End:        r.End,
 		Bounced:    r.Bounced,
 		Unrestored: RequestID(r.UnrestoredRequest),
+
+		RelayFilter: api.RelayFilter(r.Relay),
 	}
 }
 
@@ -164,6 +166,10 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 		{Reason: api.SkipExternal, Count: r.Counts.External},
 		{Reason: api.SkipAlias, Count: r.Counts.Aliased},
 		{Reason: api.SkipReused, Count: r.Counts.Reused},
+		{Reason: api.SkipResent, Count: r.Counts.Relay.Resent},
+		{Reason: api.SkipUnknown, Count: r.Counts.Relay.Unknown},
+		{Reason: api.SkipForbidden, Count: r.Counts.Relay.Forbidden},
+		{Reason: api.SkipUnrouted, Count: r.Counts.Relay.Unrouted},
 	} {
 		if l.Count > 0 {
 			c.Skipped = append(c.Skipped, l)

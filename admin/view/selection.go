@@ -111,6 +111,14 @@ func (s *Selection) checkNames() (err error) {
 	}
 	s.Queues = queues
 
+	// "queue list" shows a suspended application like a queue.
+	if i := slices.IndexFunc(queues, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueApplication }); i >= 0 {
+		if len(queues) > 1 || s.Application != "" {
+			return api.BadRequestf("%s cannot be combined with another queue or application", queues[i])
+		}
+		s.Application, s.Queues = queues[i].Name(), nil
+	}
+
 	if s.Database != "" {
 		// LastActivation also finds removed databases, whose mail may still be
 		// in the Safety Net.
@@ -280,6 +288,7 @@ func (s *Selection) Match(m *tables.Message) bool {
 	// disk space was charged to (Trace.Client).
 	case !s.matchTexts(m, s.addressesOf),
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
+		s.Application != "" && s.Application != m.Trace.Application,
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
 		!s.isTracking && !s.isWithin(m.Accepted, s.NewerThan, s.OlderThan),
 		m.Content.Size < s.MinSize,

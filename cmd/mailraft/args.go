@@ -176,8 +176,16 @@ func (a *argumentSorter) recordValue(flag cli.Flag, value string) error {
 	previous, isRepeated := a.values[name]
 	a.values[name] = value
 
-	_, isList := flag.(*cli.StringSliceFlag)
-	_, isClearable := flag.(clearable)
+	var isList, isClearable bool
+	switch flag.(type) {
+	case *cli.StringSliceFlag:
+		isList = true
+	case clearable:
+		isClearable = true
+	case clearableList:
+		isList, isClearable = true, true
+	}
+
 	switch {
 	case isBlank(value) && !isClearable:
 		return usageError("--%s must not be empty", name)

@@ -44,8 +44,8 @@ func configCommand() *cli.Command {
 			noArguments, testAlert),
 		newCommand("check", "check a member's configuration file and the files it references",
 			withMemberConfig(checkConfig), configFlag()),
-		newCommand("dkim-record", "print the DNS record for a member's configured DKIM key",
-			withMemberConfig(printDKIMRecord), configFlag()),
+		newCommand("dkim-record", "print the DNS records for a member's DKIM keys",
+			withMemberConfig(printDKIMRecords), configFlag()),
 	)
 }
 
@@ -83,21 +83,23 @@ func checkConfig(s *session, cfg config.Config) error {
 	return nil
 }
 
-// printDKIMRecord prints the DNS record that publishes the public half of the
-// member's DKIM signing key.
-func printDKIMRecord(s *session, cfg config.Config) error {
-	key, err := cfg.SigningKey()
-	if err == nil && key == nil {
-		err = errors.New("no [[deliver.dkim]] section in the configuration file")
+// printDKIMRecords prints the DNS records that publish the public halves of the
+// member's DKIM signing keys.
+func printDKIMRecords(s *session, cfg config.Config) error {
+	if len(cfg.Deliver.DKIM) == 0 {
+		return configurationError(errors.New("no [[deliver.dkim]] section in the configuration file"))
 	}
-	if err != nil {
-		return configurationError(err)
+	for _, k := range cfg.Deliver.DKIM {
+		key, err := cfg.Deliver.SigningKey(k.Domain)
+		if err != nil {
+			return configurationError(err)
+		}
+		record, err := config.FormatRecord(key)
+		if err != nil {
+			return err
+		}
+		s.println(record)
 	}
-	record, err := config.FormatRecord(key)
-	if err != nil {
-		return err
-	}
-	s.println(record)
 	return nil
 }
 

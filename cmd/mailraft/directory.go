@@ -19,14 +19,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// directoryCommand returns the "directory" commands. Domains, mailboxes, groups
-// and next hops each get the same subcommands from [objectCommand].
+// directoryCommand returns the "directory" commands. Each kind of object
+// gets the same subcommands from [objectCommand].
 func directoryCommand() *cli.Command {
-	return newGroup("directory", "manage domains, mail addresses, groups and next hops",
+	return newGroup("directory", "manage domains, mail addresses, groups, next hops and applications",
 		objectCommand(domainKind()),
 		objectCommand(mailboxKind()),
 		objectCommand(groupKind()),
 		nextHopCommand(),
+		objectCommand(applicationKind()),
 		newQuery("resolve ADDRESS…|-", "show where mail to the given addresses would be delivered", someArguments, resolveAddresses),
 		newChange("flush-cache ADDRESS…|-",
 			"clear cached recipient verification results\n"+
@@ -61,14 +62,18 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 		return retryIfOutdated(func(s *session) error { return putObject(s, kind, mode) })
 	}
 	flags := slices.Concat(kind.flags, []cli.Flag{forceFlag("some addresses would stop receiving mail")})
+	one := "a " + kind.list.noun
+	if strings.ContainsAny(kind.list.noun[:1], "aeiou") {
+		one = "an " + kind.list.noun
+	}
 	return newGroup(kind.name,
 		"manage "+kind.plural+"\n"+kind.usage,
 		newChange("add "+kind.argument,
-			"add a "+kind.list.noun+"\n"+
+			"add "+one+"\n"+
 				example("mailraft directory "+kind.name+" add "+kind.example),
 			oneArgument, put(ops.Add), flags...),
 		newChange("set "+kind.argument,
-			"change the settings of a "+kind.list.noun,
+			"change the settings of "+one,
 			oneArgument, put(ops.Set), flags...),
 		newQuery("list ["+kind.argument+"]", "list "+kind.plural+", or show just one",
 			optionalArgument, func(s *session) error { return listObjects(s, kind) }, limitFlag("" /* help category */)),
@@ -225,6 +230,21 @@ func setFromFlag[T any](s *session, name string, value *T) {
 	if s.IsSet(name) {
 		*value = s.Value(name).(T)
 	}
+}
+
+// setListFromFlag is like setFromFlag, for a [clearableList]. An empty value is only
+// allowed on its own and for "set", because it may come from an unset shell variable.
+func setListFromFlag(s *session, req *api.DirectoryRequest, name string, list *[]string) error {
+	switch values := s.StringSlice(name); {
+	case !s.IsSet(name):
+	case !slices.ContainsFunc(values, isBlank):
+		*list = values
+	case len(values) == 1 && req.Mode == ops.Set:
+		*list = nil
+	default:
+		return usageError("--%s must not be empty, except to clear the list with \"set\"", name)
+	}
+	return nil
 }
 
 // editAddresses applies three flags to list and returns the result. If name is

@@ -76,6 +76,9 @@ func nextHopKind() objectKind[api.NextHop] {
 			intFlag("connections-max", "maximum `NUMBER` of connections from all members together; 0 for no limit"),
 			boolFlag("retry-rejected", "always keep rejected mail queued, unless the server blames the recipient or the message"),
 			clearableFlag("fallback", "`URL` of a smart host to use if connecting or logging in fails; empty for none"),
+			clearableListFlag("remove-header", "`NAME` of a header field to remove from relayed mail"),
+			clearableListFlag("add-header", "header `FIELD` to add, as 'NAME: VALUE', in place of any with that name"),
+			clearableListFlag("dkim", "`DOMAIN` to sign submitted mail for, with the key in each member's configuration"),
 		},
 		put: putNextHop,
 		list: listing[api.NextHop]{
@@ -128,6 +131,11 @@ func putNextHop(s *session, req *api.DirectoryRequest, h api.NextHop) error {
 	setFromFlag(s, "retry-rejected", &h.RetryRejected)
 	setFromFlag(s, "fallback", (*string)(&h.Fallback))
 
+	err := cmp.Or(
+		setListFromFlag(s, req, "remove-header", &h.RemoveHeaders),
+		setListFromFlag(s, req, "add-header", &h.AddHeaders),
+		setListFromFlag(s, req, "dkim", &h.DKIM),
+	)
 	req.NextHops = []api.NextHop{h}
-	return nil
+	return err
 }

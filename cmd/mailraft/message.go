@@ -199,6 +199,10 @@ func printMessage(w screen, m *api.Message) {
 	linef("Size", "%s (%d bytes)", api.FormatBytes(m.Size), m.Size)
 	from := orDash(detail.Client) + phrase.Prefix(", authenticated as ", detail.User)
 	linef("Accepted", "%s from %s", formatTime(m.Accepted), from)
+	line("Application", m.Application)
+	if m.Application != "" {
+		line("Author", cmp.Or(phrase.Prefix("verified for ", detail.AuthorDomain), "not verified, so it is never signed"))
+	}
 	line("Previous ID", detail.ForwardedID)
 	line("Finished", m.Finished)
 	line("Primary", primaryText(m))
@@ -208,6 +212,8 @@ func printMessage(w screen, m *api.Message) {
 	switch {
 	case m.Request != "":
 		linef("Resubmits", "%s, for request %s", m.Origin, m.Request)
+	case detail.Webhook != "":
+		linef("Event for", "%s, posted to webhook %s", m.Origin, detail.Webhook)
 	case !m.Origin.IsZero():
 		line("DSN for", m.Origin)
 	}
@@ -275,6 +281,10 @@ func shadowText(m *api.Message) string {
 // poison message has no expiry time.
 func expiryText(m *api.Message) string {
 	switch {
+	case m.Detail.Expires.IsZero() && m.Detail.Webhook != "" && m.State != api.StateSuspended:
+		return "never, because it reports a failure"
+	case m.Detail.Expires.IsZero() && m.State != api.StateSuspended && m.State != api.StatePoison && m.Application != "":
+		return "not while its application is suspended"
 	case m.Detail.Expires.IsZero():
 		return "not while suspended"
 	case m.State == api.StateSafetyNet:

@@ -28,8 +28,8 @@ func queueCommand() *cli.Command {
 				"Errors that differ only in addresses, times, numbers or IDs are grouped together.\n"+
 				example("mailraft queue list --by error"),
 			anyArguments, listQueues, filterFlags(by, ages)...),
-		queueChange(ops.Suspend, "suspend delivery to destinations; new mail is still accepted and does not expire while suspended"),
-		queueChange(ops.Resume, "resume delivery to suspended destinations\n"+
+		queueChange(ops.Suspend, "suspend delivery to destinations or from applications; new mail is still accepted and does not expire while suspended"),
+		queueChange(ops.Resume, "resume delivery to suspended destinations or from suspended applications\n"+
 			"--all undoes \"queue suspend --all\". Queues that were suspended by name stay suspended."),
 		queueChange(ops.Retry, "retry queued messages now, even if their server was down"),
 	)
@@ -129,12 +129,20 @@ func agesRow(_ mail.Time, group api.QueueGroup) cells {
 // every queue with --all. An argument of "-" reads the names from standard
 // input.
 func queueChange(op ops.Op, usage string) *cli.Command {
-	all := boolFlag("all", "select all destinations")
+	flags := []cli.Flag{boolFlag("all", "select all destinations")}
+	if op != ops.Retry {
+		flags = append(flags, listFlag("application",
+			"`NAME` of an application, or else a login or IP address, to select its queued and new mail; can be repeated"))
+	}
+
 	return newChange(string(op)+" QUEUE…|-", usage,
 		anyArguments, func(s *session) error {
 			keys, err := s.readNames(0 /* arguments to skip */)
 			if err != nil {
 				return err
+			}
+			for _, name := range s.StringSlice("application") {
+				keys = append(keys, string(mail.QueueApplication.Key(name)))
 			}
 			if err := s.checkSelection(len(keys) > 0); err != nil {
 				return err
@@ -146,7 +154,7 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 			}
 			return s.sendChange(apiPath("queues", string(op)), nil /* query */, &req)
 		},
-		all)
+		flags...)
 }
 
 // checkSelection returns a usage error unless the user either selected

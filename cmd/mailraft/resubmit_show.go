@@ -123,7 +123,7 @@ func progressText(request *api.OneRequest) string {
 	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
 		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
 
-	if total.Delivered > 0 {
+	if total.Delivered > 0 && !request.Relayed {
 		text += " (" + duplicateCheckText(request) + ")"
 	}
 	skipped := request.CountSkipped()
@@ -182,7 +182,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	fieldf("Created", "%s, %s ago", formatTime(request.Created), formatAge(request.Time, request.Created))
 	field("Ended", request.Ended)
 	field("Correlation ID", request.CorrelationID)
-	if request.AllowDuplicates {
+	if request.AllowDuplicates && !request.Relayed {
 		field("Duplicates", "mail is stored even if it is already in the mailbox")
 	}
 	if request.Rate > 0 {
@@ -194,7 +194,11 @@ func printRequest(w screen, request *api.OneRequest) {
 	t.Flush()
 
 	w.println()
-	printCounts(w, &request.RequestCounts)
+	listFailed := "mailraft message list --state resubmit-failed"
+	if request.Relayed {
+		listFailed = "mailraft message list --state failed,expired --request " + request.ID
+	}
+	printCounts(w, &request.RequestCounts, listFailed)
 	if len(request.Shadows) == 0 {
 		return
 	}
@@ -227,7 +231,8 @@ func intervalText(f api.RequestFilter) string {
 
 // printCounts prints which deliveries matched, which members resubmit them, and
 // what is skipped or missing. The counts are from a request or a dry run.
-func printCounts(w screen, c *api.RequestCounts) {
+// listFailed is the command that lists a request's failures.
+func printCounts(w screen, c *api.RequestCounts, listFailed string) {
 	w.printf("%s matched", countItems(c.Matched, "delivery"))
 	if c.Matched > 0 {
 		w.printf(", from %s to %s", formatTime(c.First), formatTime(c.Last))
@@ -258,7 +263,7 @@ func printCounts(w screen, c *api.RequestCounts) {
 		w.printf("to send this mail to its owner: %s\n", api.AliasResubmitCommand(a))
 	}
 	if c.Failed > 0 {
-		w.println("\nto list failed messages: mailraft message list --state resubmit-failed")
+		w.println("\nto list failed messages: " + listFailed)
 	}
 
 	for i, g := range c.Gaps {
@@ -278,18 +283,25 @@ var skipReasonTexts = map[api.SkipReason]string{
 	api.SkipExternal:    "the recipient is not a mailbox in this cluster",
 	api.SkipAlias:       "the address is now an alias and may belong to someone else",
 	api.SkipReused:      "the mailbox was removed and added again, and may belong to someone else",
+	api.SkipResent:      "an earlier request has resent the message; to send it once more, use --allow-duplicates",
+	api.SkipUnknown:     "the next hop said that the recipient does not exist",
+	api.SkipForbidden:   "the application may no longer send to the recipient",
+	api.SkipUnrouted:    "the address is now local, or has no route",
 }
 
 func printPlan(w screen, p *api.Plan) {
 	w.printf("%s, %s %s\n", filterText(p.RequestFilter), p.Verb(), intervalText(p.RequestFilter))
 	printEstimate(w, p)
+	if p.Relayed {
+		w.println("recipients who already have the mail will get a duplicate")
+	}
 	w.println("dry run: nothing was sent")
 }
 
 // printEstimate prints how much mail p would resubmit and how long that would
 // take. It's also used for database activations.
 func printEstimate(w screen, p *api.Plan) {
-	printCounts(w, &p.RequestCounts)
+	printCounts(w, &p.RequestCounts, "" /* listFailed */)
 	if len(p.Waiting) > 0 {
 		w.println()
 	}
@@ -299,7 +311,7 @@ func printEstimate(w screen, p *api.Plan) {
 
 	for _, x := range p.Shadows {
 		w.printf("\nshadow request for %s, %s %s\n", x.OnBehalfOf, x.Verb(), intervalText(x.RequestFilter))
-		printCounts(w, &x.RequestCounts)
+		printCounts(w, &x.RequestCounts, "" /* listFailed */)
 	}
 
 	w.printf("\n%s to send, %s in total", countItems(p.Total.Messages, "message"), api.FormatBytes(p.Total.Bytes))

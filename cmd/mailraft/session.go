@@ -112,6 +112,13 @@ type clearable struct{ *cli.StringFlag }
 
 func clearableFlag(name, usage string) cli.Flag { return clearable{stringFlag(name, usage)} }
 
+// clearableList is like clearable, for a flag that can be repeated.
+type clearableList struct{ *cli.StringSliceFlag }
+
+func clearableListFlag(name, usage string) cli.Flag {
+	return clearableList{&cli.StringSliceFlag{Name: name, Usage: usage + `; can be repeated; "set" replaces the list, and '' clears it`}}
+}
+
 // flagWithDefault returns a string flag with a default value.
 func flagWithDefault(name, defaultValue, usage string) cli.Flag {
 	return &cli.StringFlag{Name: name, Value: defaultValue, Usage: usage}

@@ -51,13 +51,13 @@ type loginRecord struct {
 // loginInputs is what a login depends on. Once that changes, its outcome says
 // nothing about the next one.
 type loginInputs struct {
-	settings   directory.NextHop
+	settings   string     // from NextHop.Settings
 	credential Credential // without the Certificate pointer, which differs each time that it's loaded
 	chain      string     // the contents of that certificate
 }
 
 func newLoginInputs(to target, c Credential) loginInputs {
-	inputs := loginInputs{settings: to.settings, credential: c}
+	inputs := loginInputs{settings: to.settings.Settings(), credential: c}
 	if c.Certificate != nil {
 		inputs.credential.Certificate = nil
 		inputs.chain = string(bytes.Join(c.Certificate.Certificate, nil))

@@ -42,6 +42,9 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 		d.failPending(*r, r.Temporary() /* down */)
 		return
 	}
+	if !t.prepareForRelay(d, targets[0].settings) {
+		return
+	}
 	// Check the addresses and convert them to SMTP syntax, without restoring
 	// any "+detail" that was stripped when the mail was queued. This rejects
 	// malformed addresses, so there may be no recipients left.

@@ -23,11 +23,12 @@ const defaultMaxMessages = 100 // per connection
 // target, or nil if there is none. The caller must call the session's
 // wakeOrClose method before using it.
 func (t *Transport) takeIdle(to target) *session {
+	key := to.key()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for list := t.idle[to]; len(list) > 0; list = t.idle[to] {
+	for list := t.idle[key]; len(list) > 0; list = t.idle[key] {
 		s := list[len(list)-1]
-		t.setIdle(to, slices.Delete(list, len(list)-1, len(list)))
+		t.setIdle(key, slices.Delete(list, len(list)-1, len(list)))
 		if s.idleTimer.Stop() {
 			return s
 		}
@@ -37,12 +38,12 @@ func (t *Transport) takeIdle(to target) *session {
 
 // setIdle replaces a target's idle list. Empty lists are deleted, since MX
 // records can produce any number of targets. t.mu must be held.
-func (t *Transport) setIdle(to target, list []*session) {
+func (t *Transport) setIdle(key poolKey, list []*session) {
 	if len(list) == 0 {
-		delete(t.idle, to)
+		delete(t.idle, key)
 		return
 	}
-	t.idle[to] = list
+	t.idle[key] = list
 }
 
 // atMessageLimit reports whether s has reached its limit on messages per connection.
@@ -53,13 +54,14 @@ func (t *Transport) atMessageLimit(s *session) bool {
 // putIdle returns s to the pool, or quits it if it has reached its message
 // limit or t is closed.
 func (t *Transport) putIdle(s *session) {
+	key := s.target.key()
 	t.mu.Lock()
 	keep := !t.closed && !t.atMessageLimit(s)
 	if keep {
 		if t.idle == nil {
-			t.idle = make(map[target][]*session)
+			t.idle = make(map[poolKey][]*session)
 		}
-		t.idle[s.target] = append(t.idle[s.target], s)
+		t.idle[key] = append(t.idle[key], s)
 		s.stopWatching = s.conn.watchForInput()
 		s.idleTimer = time.AfterFunc(idleTimeout, func() { t.expireIdle(s) })
 	}
@@ -71,8 +73,9 @@ func (t *Transport) putIdle(s *session) {
 
 // expireIdle closes s when its idle timer fires.
 func (t *Transport) expireIdle(s *session) {
+	key := s.target.key()
 	t.mu.Lock()
-	t.setIdle(s.target, slices.DeleteFunc(t.idle[s.target], func(x *session) bool { return x == s }))
+	t.setIdle(key, slices.DeleteFunc(t.idle[key], func(x *session) bool { return x == s }))
 	t.mu.Unlock()
 	if s.wakeOrClose() {
 		s.quit()
@@ -85,9 +88,9 @@ func (t *Transport) expireIdle(s *session) {
 func (t *Transport) closeIdle(addr string, keep int) (closed int) {
 	var targets []target // one for each session
 	t.mu.Lock()
-	for to, list := range t.idle {
-		if to.addr == addr && to.isMX() {
-			targets = append(targets, slices.Repeat([]target{to}, len(list))...)
+	for key, list := range t.idle {
+		if key.addr == addr && key.hop.IsMX() {
+			targets = append(targets, slices.Repeat([]target{list[0].target}, len(list))...)
 		}
 	}
 	t.mu.Unlock()

@@ -85,7 +85,7 @@ func (t *Transport) expireProbeSessions(to target) {
 	to.isProbe = true
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, s := range t.idle[to] {
+	for _, s := range t.idle[to.key()] {
 		s.opened = time.Time{}
 	}
 }

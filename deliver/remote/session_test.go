@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -299,7 +300,7 @@ func TestParseTarget(t *testing.T) {
 		"lmtps://mx.example:2401": {network: "tcp", addr: "mx.example:2401", host: "mx.example", lmtp: true},
 	} {
 		want.settings.Address = directory.Addr(addr)
-		if got, err := parseTarget(directory.Addr(addr)); err != nil || got != want {
+		if got, err := parseTarget(directory.Addr(addr)); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %+v, %v", addr, got, err)
 		}
 	}

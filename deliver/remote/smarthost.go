@@ -9,6 +9,7 @@ import (
 
 	"mailraft/deliver"
 	"mailraft/deliver/dsn"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -29,7 +30,7 @@ func (t *Transport) deliverOwnDSN(ctx context.Context, a *deliver.Attempt) []del
 	}
 	if a.AlertSender.Address == "" && areAllRejected(results, mayBlameSender) {
 		substituted := *a
-		substituted.AlertSender.Address = a.EnvelopeRecipients[0]
+		substituted.AlertSender.Address, substituted.AlertSender.IsBorrowed = a.EnvelopeRecipients[0], true
 		a = &substituted
 		results = t.deliverAs(ctx, a)
 	}
@@ -64,20 +65,6 @@ func withoutOriginal(a *deliver.Attempt) (*deliver.Attempt, error) {
 	return withContent(a, func(io.ReadSeeker) io.ReadSeeker { return bytes.NewReader(dsn.WithoutOriginal(text)) })
 }
 
-// adaptToSmartHost replaces d.attempt with one that's acceptable to a smart
-// host. It does nothing if to is a mailbox server, and must not be called for MX
-// hosts. It only fails if the content can't be read.
-func (d *delivery) adaptToSmartHost(to target) (err error) {
-	switch {
-	case to.lmtp || d.isMailboxServer():
-	case d.attempt.AlertSender.Address != "":
-		d.attempt, err = withAlertSender(d.attempt)
-	case d.attempt.MayFold:
-		d.attempt, err = withFoldedLines(d.attempt)
-	}
-	return err
-}
-
 // withAlertSender returns a copy of a, which is one of our DSNs or alerts, that
 // comes from a.AlertSender. Without the null sender, what prevents loops is
 // NOTIFY=NEVER and the Auto-Submitted field that these messages always have.
@@ -90,6 +77,9 @@ func withAlertSender(a *deliver.Attempt) (*deliver.Attempt, error) {
 
 	substituted := *a
 	substituted.ReversePath, substituted.SuppressDSN = sender.Address, true
+	if author, err := mail.ParseAddress(sender.Address); err == nil && !sender.IsBorrowed {
+		substituted.Trace.AuthorDomain = directory.DomainKey(author.Domain)
+	}
 	return withContent(&substituted, overlay.Apply)
 }
 

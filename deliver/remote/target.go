@@ -15,9 +15,6 @@ import (
 // It comes either from MX records or from a configured address such as
 // smtp://host:port, lmtp://host:port or lmtp:///path/to/socket. The smtps and
 // lmtps schemes use implicit TLS.
-//
-// target is also the connection pool's key. Since it includes the settings, a
-// session is never reused after they change.
 type target struct {
 	network  string     // "tcp" or "unix"
 	addr     string     // host:port or socket path
@@ -26,6 +23,20 @@ type target struct {
 	lmtp     bool
 	isProbe  bool              // keeps health check sessions apart in the pool, since they skip login and maybe TLS
 	settings directory.NextHop // TLS, login and limits
+}
+
+// poolKey identifies a target in the connection pool. Since it includes the
+// settings, a session is never reused after they change.
+type poolKey struct {
+	addr, host string
+	ip         netip.Addr
+	isProbe    bool
+	hop        directory.Addr
+	settings   string
+}
+
+func (t target) key() poolKey {
+	return poolKey{addr: t.addr, host: t.host, ip: t.ip, isProbe: t.isProbe, hop: t.settings.Address, settings: t.settings.Settings()}
 }
 
 // Schemes lists the address schemes that Transport supports.

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/emersion/go-msgauth/dkim"
 	"golang.org/x/sync/singleflight"
 
 	"mailraft/deliver"
@@ -47,9 +48,12 @@ type Transport struct {
 	// the host:port that it would be sent to. If nil, no credentials
 	// are available.
 	Credential func(name, addr string) (Credential, error)
+	// SigningKey returns the DKIM key for a domain in a next hop's settings. It's
+	// called for each attempt, and is only needed if Hop can return such settings.
+	SigningKey func(domain string) (*dkim.SignOptions, error)
 
 	mu   sync.Mutex
-	idle map[target][]*session // most recently used last
+	idle map[poolKey][]*session // most recently used last
 	// closed stops sessions from being returned to the pool.
 	closed bool
 	hosts  hostTable
@@ -106,8 +110,7 @@ func (t *Transport) deliverAs(ctx context.Context, a *deliver.Attempt) []deliver
 		d.failPending(*mail.Replyf(451, "4.3.5", "%v", err), false /* down */)
 		return d.results
 	}
-	if err := d.adaptToSmartHost(to); err != nil {
-		d.failUnreadable(err)
+	if !to.lmtp && !d.isMailboxServer() && !t.prepareForRelay(d, to.settings) {
 		return d.results
 	}
 	// Reject malformed addresses, and stop if no recipients are left.

@@ -35,6 +35,9 @@ type Directory struct {
 	// writes or removes have changed since the proposer read them. It's the sum
 	// of their versions (see tables.Tables.VersionOf).
 	IfVersion uint64 `cbor:"9,keyasint,omitempty"`
+
+	Applications       []directory.Application `cbor:"10,keyasint,omitempty" format:"2"` // normalized by the proposer
+	RemoveApplications []string                `cbor:"11,keyasint,omitempty" format:"2"` // by key
 }
 
 // ObjectName identifies a directory object.

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -36,6 +37,9 @@ type RequestAdd struct {
 	// other activation. It selects only the mail that request failed to
 	// restore.
 	Unrestored uint64 `cbor:"18,keyasint,omitempty"`
+
+	// Relay selects relayed mail. It only needs Start, IDs or MessageID besides.
+	Relay tables.RelayFilter `cbor:"19,keyasint,omitzero" format:"2"`
 }
 
 // Advance processes the next batch of a resubmit request. The leader proposes

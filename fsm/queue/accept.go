@@ -3,6 +3,7 @@ package queue
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
@@ -167,7 +168,8 @@ func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
 	if !t.Settings().Boundary.UsesFormat(2) {
-		e.Envelope.Author = ""
+		e.Envelope.Author, e.Envelope.Webhook, e.Envelope.IsUpdate = "", "", false
+		e.Trace.Application, e.Trace.AuthorDomain, e.Trace.Passes = "", "", 0
 	}
 	preventBounceLoop(&e.Envelope, t.Params().AlertSender)
 	e.Fields, e.Overlay = s.Fields, s.Overlay
@@ -176,14 +178,18 @@ func createMessage(t *tables.Tx, c command.Accept, a admission) mail.ID {
 	e.Shard = t.Settings().Member(s.Primary).Shard
 	e.Origin, e.BouncedRecipients = c.Origin, a.bouncedRecipients
 
-	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace, s.Envelope))
+	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(e.Trace, s.Envelope))
 	RecordShadowEvents(t, e.Message)
 	ReopenDrain(t, a.shadow) // if the shadow server was drained, it now has mail to move again
 	addFilterResults(t, e.Message, s)
 
-	if len(c.Resolved) > 0 {
+	switch {
+	case e.IsEvent():
+		webhook := directory.WebhookNamed(e.Envelope.Webhook)
+		e.Recipients = []tables.Recipient{{Address: e.Envelope.Recipients[0], NextHop: webhook, NextAttempt: t.Now()}}
+	case len(c.Resolved) > 0:
 		addSalvagedRecipients(t, e.Message, c.Resolved)
-	} else {
+	default:
 		resolveEnvelope(t, e.Message)
 	}
 
@@ -218,6 +224,9 @@ func describeClient(t mail.Trace, e mail.Envelope) string {
 	text := t.Address
 	if t.User != "" {
 		text += ", authenticated as " + t.User
+	}
+	if !slices.Contains([]string{"", strings.ToLower(t.User), strings.TrimPrefix(t.Address, "IPv6:")}, t.Application) {
+		text += ", application " + t.Application
 	}
 	if e.RewrittenFrom != "" {
 		text += ", sender rewritten from " + e.RewrittenFrom
@@ -258,7 +267,9 @@ const maxRecipientEvents = 20
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
 	// A recipient inherits the DSN parameters of its envelope address.
 	paramPositions := dsnPositions(m)
+	policy := governingPolicy(t, m)
 	for _, r := range resolved {
+		r = enforceRecipients(m, policy, r)
 		rc := tables.Recipient{
 			Address:     r.Address,
 			Detail:      r.Detail,

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"mailraft/fsm/command"
-	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -68,26 +67,27 @@ func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
 // have been queued for at least delay-notification-timeout.
 func Delays(t *tables.Tx, c command.Delays) command.Result {
 	cutoff := t.Now().Add(-t.Params().DelayNotificationTimeout)
-	return editMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, cutoff) })
+	return editMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, t.Settings(), cutoff) })
 }
 
 // NeedsDelayWarning reports whether applying Delays at time now would change m.
 // It doesn't modify m.
-func NeedsDelayWarning(m *tables.Message, p *params.Params, now mail.Time) bool {
+func NeedsDelayWarning(m *tables.Message, s *tables.Settings, now mail.Time) bool {
 	trial := *m
 	trial.Recipients = slices.Clone(m.Recipients)
-	return addDelayWarnings(&trial, now.Add(-p.DelayNotificationTimeout))
+	return addDelayWarnings(&trial, s, now.Add(-s.Params.DelayNotificationTimeout))
 }
 
 // addDelayWarnings marks a delay warning as pending for each pending recipient
 // that wants one and hasn't had one, provided that m was accepted no later than
 // cutoff. It reports whether it marked any.
-func addDelayWarnings(m *tables.Message, cutoff mail.Time) (added bool) {
+func addDelayWarnings(m *tables.Message, s *tables.Settings, cutoff mail.Time) (added bool) {
 	isLate := m.Active() && m.Accepted <= cutoff
 	// Quarantined mail often has a forged sender, so a warning would be backscatter.
 	// A piece that isn't queued yet may belong to a quarantined message.
 	mayBeQuarantined := m.IsSuspended(tables.ByFilter) || m.Status == tables.StatusPiece
-	if !isLate || m.SuppressesDSN() || mayBeQuarantined {
+	// A suspended application may have a flood queued, and the warnings would be another.
+	if !isLate || m.SuppressesDSN() || mayBeQuarantined || s.HoldsApplication(m.Trace.Application) {
 		return false
 	}
 

@@ -60,10 +60,10 @@ func RedirectTarget(t tables.Tables, c command.MessageChange) (to directory.Reso
 // redirected to a database.
 //
 // Redirecting a recipient to its current destination is only allowed if it's
-// Unrouted.
+// Unrouted. An event can't be redirected, since it isn't mail.
 func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	switch {
-	case r.State != tables.Pending || r.BouncedByOperator:
+	case r.State != tables.Pending || r.BouncedByOperator || r.NextHop.IsWebhook():
 		return false
 	case to.Address == "": // the target is a database
 		isMailbox := r.Database != ""

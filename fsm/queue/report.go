@@ -174,7 +174,7 @@ func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a adm
 		}
 		switch x := &m.Recipients[o.Recipient]; {
 		case x.BouncedByOperator: // this failure applies regardless of the destination
-		case o.Result == mail.Expired && (m.IsSuspended(tables.ByOperator) || t.Settings().IsSuspended(x.Destination())):
+		case o.Result == mail.Expired && (m.IsSuspended(tables.ByOperator) || t.Settings().Holds(m.LaneIn(x.Destination()))):
 			return a, mail.Replyf(451, "4.3.0", "delivery was suspended during the last attempt, and suspended mail does not expire")
 		case hasMoved(x, o):
 			return a, mail.Replyf(451, "4.3.0", "the recipient's destination has changed in the directory")
@@ -266,11 +266,11 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 
 	// We had recorded this delivery as a failed resubmission (ResubmitFailed) or
-	// bounced it (IsBounced). A resubmit request may be waiting for a member
+	// bounced it (IsBounced, MayResend). A resubmit request may be waiting for a member
 	// to come back and send it again, which is no longer necessary. The request
 	// finds the delivery by r.Done, so cancel before finishRecipient changes
 	// that.
-	if r.State == tables.ResubmitFailed || r.IsBounced() {
+	if r.State == tables.ResubmitFailed || r.IsBounced() || r.MayResend {
 		cancelResubmitWaits(t, m, o.Recipient)
 	}
 
@@ -278,13 +278,15 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	// to know which database actually received the message.
 	r.Database, r.NextHop = attempted.Database, attempted.NextHop
 	switch {
-	case r.Database == "": // mail relayed to another system is never resubmitted
+	case r.Database == "":
 		r.State, ev.Kind = tables.Relayed, tables.EventSend
 	case o.Duplicate:
 		r.State, ev.Kind = tables.Delivered, tables.EventDuplicate
 	default:
 		r.State = tables.Delivered
 	}
+
+	r.MayResend, r.IsUnknown = mayResend(t, m, r), false
 
 	// Even a duplicate gets a new hold time. An earlier attempt that was never
 	// reported may have stored it, too recently for it to have replicated.
@@ -295,8 +297,8 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		markRestored(r)
 	}
 
-	mustNotify := !m.SuppressesDSN() && !o.NotifiesSender // the next hop may send the DSN instead
-	if mustNotify && m.RequestedDSN(r).Notify.Wants(mail.NotifySuccess) {
+	wantsDSN := m.RequestedDSN(r).Notify.Wants(mail.NotifySuccess) && !o.NotifiesSender // the next hop may send it instead
+	if !m.SuppressesDSN() && (wantsDSN || wantsSuccessEvent(t, m, r)) {
 		r.PendingDSNs |= mail.NotifySuccess
 	}
 
@@ -308,6 +310,11 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	if !m.Active() { // a late delivery restarts a finished message's time in the Safety Net
 		m.Finished = t.Now()
 	}
+}
+
+// mayResend returns the value for r.MayResend, once r has its outcome.
+func mayResend(t *tables.Tx, m *tables.Message, r *tables.Recipient) bool {
+	return t.Settings().Boundary.UsesFormat(2) && r.NextHop != "" && !m.IsDSN() && !r.BouncedByOperator
 }
 
 // maxRetryDelay caps the time until the next attempt. A recipient's expiry is
@@ -353,9 +360,9 @@ func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 }
 
 // applyFailure records a final failure. The report must have passed
-// admitFailures. A failed resubmission becomes ResubmitFailed instead, which keeps
-// it in the Safety Net for a later request. If an activation may have left the
-// user without the message, the recipient is also marked Unrestored.
+// admitFailures. A failed resubmission to a mailbox becomes ResubmitFailed instead,
+// which keeps it in the Safety Net for a later request. If an activation may have
+// left the user without the message, the recipient is also marked Unrestored.
 func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
 	r := &m.Recipients[o.Recipient]
 	kind := tables.EventFail
@@ -363,10 +370,12 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 	if o.Result == mail.Expired {
 		r.State = tables.Expired
 	}
-	if m.Request != 0 {
+	if m.Request != 0 && r.NextHop == "" {
 		r.State, kind = tables.ResubmitFailed, tables.EventResubmitFail
 		recordUnrestored(t, m, r)
 	}
+	r.MayResend = mayResend(t, m, r)
+	r.IsUnknown = r.MayResend && o.RejectsAddress
 	m.RecordEvent(attemptEvent(t, kind, by, r, o))
 	finishRecipient(t, r, o)
 }

@@ -20,8 +20,9 @@ import (
 // it against the database that received the message. It ignores a failure if
 // the recipient hasMoved, because the new destination may accept the message.
 //
-// Groups aren't expanded again. Resubmitted messages are never rerouted,
-// because their purpose is to restore mail to one particular database.
+// Groups aren't expanded again. Resubmissions to mailboxes are never rerouted,
+// because their purpose is to restore mail to one particular database. Nor are
+// events, which only make sense to their webhook.
 
 // Reroute updates the listed messages' pending recipients to match the current
 // directory. It saves and counts only the messages that changed.
@@ -67,7 +68,7 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	// StatusQueued includes suspended messages, but not those whose groups are
 	// still being expanded. A recipient that an administrator has bounced stays
 	// Pending until the bounce is sent.
-	isQueued := m.Status == tables.StatusQueued && m.Request == 0
+	isQueued := m.Status == tables.StatusQueued && (m.Request == 0 || to.NextHop != "") && !m.IsEvent()
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
 	// An Unrouted recipient keeps its last Database or NextHop, so
 	// hadDestination is only false for an address that never had one and is
@@ -84,11 +85,9 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 	// route would send it outside the organization.
 	lookup := directory.ForResolved(t.DirectoryFor(m), to.IsSubaddress)
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
-	// Apart from resubmissions, only DSNs have an Origin. If notification-next-hop is
-	// set, they use a directory that contains nothing but a default route to
-	// that server, so they must be allowed to take it.
-	isDSN := !m.Origin.IsZero()
-	if isDSN && t.Params().NotificationNextHop != "" {
+	// If notification-next-hop is set, DSNs use a directory that contains nothing
+	// but a default route to that server, so they must be allowed to take it.
+	if m.IsDSN() && t.Params().NotificationNextHop != "" {
 		lookup, hadOwnDomain = t.DSNDirectory(), false
 	}
 	current, hasDestination := directory.Relocate(lookup, to.Address, hadOwnDomain)

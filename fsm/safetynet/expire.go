@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
+	"mailraft/fsm/queue"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
 )
@@ -31,13 +32,14 @@ import (
 //     (an outage; see outage.go). It moves to the TabRetained index so that it
 //     doesn't hold up the expiry of other mail.
 //  5. A failed message gets another hold time for as long as its sender may not
-//     know. See tables.Tables.IsKeptForSender.
+//     know (see tables.Tables.IsKeptForSender), and a resubmission of relayed
+//     mail for as long as its original is kept.
 
 // Expire applies a KindExpire command. It processes up to c.Rows messages that
 // have reached their hold time, oldest first, and removes those that are no
 // longer needed. Each delivery has its own hold time, which starts even if
 // other recipients are still pending. Expire also deletes old submission
-// results, ended requests and cluster events.
+// results, ended requests and cluster events, and expires queued webhook events.
 //
 // The result's Count is the number of messages processed, and More is set if
 // there may be more to do.
@@ -67,7 +69,9 @@ func Expire(t *tables.Tx, c command.Limit) command.Result {
 	moreRequests := removeOldRequests(t, limit)
 	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventRetention), limit) == limit
 
-	moreMessages := morePins || len(due) == limit || t.BudgetExhausted()
+	moreUpdates := queue.ExpireUpdates(t, limit)
+
+	moreMessages := moreUpdates || morePins || len(due) == limit || t.BudgetExhausted()
 	moreRecords := moreSubmissions || moreRequests || moreEvents
 	return command.Result{Count: n, More: moreMessages || moreRecords}
 }
@@ -142,6 +146,7 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) ||
 		mayMailExpire && len(releasedMessages(t, now, 1)) > 0 ||
 		hasOlder(tables.TabRequestEnded, p.RequestRetention) ||
+		hasOlder(tables.TabUpdates, p.MessageExpirationTimeout) ||
 		t.HasExpiredEvents(now.Add(-tables.BoundaryEventRetention))
 }
 
@@ -189,7 +194,7 @@ func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request
 	case msg.Active() || msg.HoldStart() >= cutoff:
 		// Keep the message: it has pending recipients, or its own hold time
 		// hasn't passed.
-	case t.IsKeptForSender(msg.Message):
+	case t.IsKeptForSender(msg.Message), recordsResend(t.Tables, msg.Message):
 		msg.KeptAt = t.Now()
 	case msg.Shadow != 0 && msg.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server

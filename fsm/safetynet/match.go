@@ -46,37 +46,6 @@ func UnmatchedRecipients(t tables.Tables, c command.RequestAdd, now mail.Time, s
 	return unmatched
 }
 
-// HasRelayedMatch reports whether the filter in c matches any mail that was
-// relayed to another mail system. Relayed mail is kept, but never resubmitted,
-// so matchingDeliveries skips it. It doesn't go to a mailbox database, so a
-// filter that names one can't match it.
-func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
-	r, rejection := parseRequest(t, c, now)
-	if rejection != nil || r.Database != "" {
-		return false
-	}
-
-	messages := t.Messages(mail.ID{} /* from */) // relayed mail isn't indexed, so default to a full scan
-	switch {
-	case len(r.IDs) > 0:
-		messages = tables.LoadEach(slices.Values(r.IDs), t.Message)
-	case r.MessageID != "":
-		messages = t.ByMessageID(r.MessageID)
-	}
-
-	for m := range messages {
-		if stop() {
-			break
-		}
-		for i := range m.Recipients {
-			if rc := &m.Recipients[i]; rc.State == tables.Relayed && passesFilter(t, &r, m, rc) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
 // matchingDeliveries iterates over the deliveries that match r, meaning that
 // they pass its filter and are still in the Safety Net (or bounced, if
 // r.Bounced is set). It starts at r's cursor, and yields the message and the

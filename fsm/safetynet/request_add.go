@@ -36,6 +36,9 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Result {
 		return command.Result{Count: 1, Text: r.Name()}
 	}
 
+	if !t.Settings().Boundary.UsesFormat(2) {
+		c.Relay = tables.RelayFilter{}
+	}
 	r, rejection := parseRequest(t.Tables, c, t.Now())
 	if rejection != nil {
 		return command.Result{Rejected: rejection}
@@ -69,11 +72,16 @@ func describeSelection(c command.RequestAdd) string {
 	if c.Bounced {
 		text = "bounced"
 	}
+	if c.Relay.Relayed {
+		text += " relayed"
+	}
 	if c.Unrestored != 0 {
 		text += fmt.Sprintf(" unrestored=%d", c.Unrestored)
 	}
 	for _, filter := range []struct{ name, value string }{
 		{"database", c.Database},
+		{"next-hop", c.Relay.NextHop.String()},
+		{"application", c.Relay.Application},
 		{"recipient", strings.Join(c.Recipients, ",")},
 		{"sender", c.Sender},
 		{"message-id", c.MessageID},
@@ -131,6 +139,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		OwnMail:           c.OwnMail,
 		Bounced:           c.Bounced,
 		UnrestoredRequest: c.Unrestored,
+		Relay:             c.Relay,
 		Start:             t.Settings().Boundary.ClockStep.Rewind(c.Start),
 		End:               now + 1, // exclusive, so this includes the current millisecond
 		Correlation:       c.Correlation,
@@ -145,7 +154,7 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 	}
 
 	texts := []string{
-		c.Database, c.Sender, c.MessageID, c.ResubmitTo,
+		c.Database, c.Sender, c.MessageID, c.ResubmitTo, string(c.Relay.NextHop), c.Relay.Application,
 		c.Unresponsive, c.Correlation, c.Reason, c.By, c.IdempotencyKey,
 	}
 	for _, s := range append(texts, c.Recipients...) {
@@ -154,8 +163,12 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		}
 	}
 
+	if rejection = checkRelayFilter(&r, c.ResubmitTo); rejection != nil {
+		return r, rejection
+	}
+
 	// c.Bounced isn't a sufficient filter by itself.
-	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.SelectsByID() || c.Unrestored != 0
+	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.SelectsByID() || c.Unrestored != 0 || c.Relay.Relayed
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
 	case !hasFilter:
@@ -285,6 +298,7 @@ func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 		OwnMail:           r.OwnMail,
 		Bounced:           r.Bounced,
 		UnrestoredRequest: r.UnrestoredRequest,
+		Relay:             r.Relay,
 		Sender:            r.Sender,
 		MessageID:         r.MessageID,
 		Start:             part.start,

@@ -132,12 +132,16 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 // deferred again between calls may be returned again, but the iteration still
 // terminates because the cursor only moves forward.
 func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (keys []tables.Key, hasMore bool) {
-	// TabDue indexes queued mail by member, then queue, then time of the next
+	// TabDue indexes queued mail by member, then lane, then time of the next
 	// attempt. These loops follow the same order, so one cursor covers them
-	// all, and a queue that the cursor has passed yields an empty range.
+	// all, and a lane that the cursor has passed yields an empty range.
 	for _, m := range t.Settings().Members {
+		var lanes []tables.Lane
 		for _, queue := range mail.DatabaseQueues(database) {
-			base := tables.Tab(tables.TabDue).Member(m.ID).Queue(queue)
+			lanes = append(lanes, t.LanesOf(m.ID, queue)...)
+		}
+		for _, lane := range lanes {
+			base := tables.Tab(tables.TabDue).Member(m.ID).Lane(lane)
 			from := slices.Clone(base).Time(t.Now() + 1)
 			if bytes.Compare(cursor, from) >= 0 {
 				from = tables.KeyAfter(cursor)
@@ -276,6 +280,9 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 		EightBit:      old.Envelope.EightBit,
 		MayFold:       old.Envelope.MayFold,
 		UTF8:          old.Envelope.UTF8,
+	}
+	if r.Relay.Relayed { // these select the sender route
+		e.Envelope.Relay, e.Envelope.Author = old.Envelope.Relay, old.Envelope.Author
 	}
 	e.Trace, e.Fields, e.Overlay = old.Trace, old.Fields, old.Overlay
 	e.Request, e.Origin = r.ID, c.origin

@@ -39,7 +39,7 @@ func countChoice(r *tables.Request, c choice) {
 // administrator can resubmit their mail with a separate request.
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
-	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased + c.reused
+	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased + c.reused + n.Relay.Add(c.relaySkips)
 	n.AlreadySent += c.alreadySent
 	n.InProgress += c.underway // the part of AlreadySent that another request is still sending
 	n.Moved += c.moved

@@ -119,6 +119,7 @@ type choice struct {
 	external    int // the address is now external
 	aliased     int // the address is now an alias
 	reused      int // the mailbox was removed and added again
+	relaySkips  tables.RelaySkips
 
 	aliases []tables.RequestAlias // deliveries counted in aliased or reused whose owners may be missing the message
 }
@@ -171,9 +172,11 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 	c.source = d.chooseSource(m)
 	c.prior = d.loadPriorSends(c.origin)
 	switch {
+	case d.request.Relay.Relayed:
+		d.selectRelayed(&c)
 	case d.request.ResubmitTo != "":
 		d.selectResubmitTo(&c)
-	case m.WasRedirected, d.resolveAgain && d.hasReusedAddress(&c):
+	case m.WasRedirected, len(d.PolicyFor(m).Recipients) > 0, d.resolveAgain && d.hasReusedAddress(&c):
 		d.selectSameRecipients(&c)
 	case c.source.mustWait() && d.resolveAgain:
 		// The recipients depend on whether a Shadow Safety Net ends up sending

@@ -89,9 +89,12 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 
 // scanIndex returns the prefix of the index that r scans. Bounced (returned)
 // mail has a separate index with the same key layout, so that it's never
-// mistaken for delivered mail.
+// mistaken for delivered mail, and so does relayed mail.
 func scanIndex(r *tables.Request) tables.Key {
-	if r.Bounced {
+	switch {
+	case r.Relay.Relayed:
+		return tables.RelayIndex(r.Bounced)
+	case r.Bounced:
 		return tables.Tab(tables.TabBounced)
 	}
 	return tables.Tab(tables.TabSafetyNet)
@@ -204,8 +207,8 @@ func isAheadOfScan(r *tables.Request, m *tables.Message, i int) bool {
 }
 
 // matches reports whether r applies to the delivery to m's i-th recipient. A
-// request selects either bounced mail (r.Bounced) or mail in the Safety Net,
-// never both.
+// request selects either bounced or delivered mail, and either for mailboxes or for
+// next hops, never both.
 func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
 	// i may have come from an index key rather than from m, so check it to be safe.
 	if i >= len(m.Recipients) {
@@ -214,12 +217,13 @@ func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool 
 
 	rc := &m.Recipients[i]
 	switch {
-	case r.Bounced && !rc.IsBounced():
-		return false
-	case !r.Bounced && !rc.InSafetyNet():
-		return false
+	case r.Relay.Relayed:
+		hasFailed := rc.State != tables.Relayed
+		return rc.MayResend && hasFailed == r.Bounced && r.Relay.Selects(m, rc) && passesFilter(t, r, m, rc)
+	case r.Bounced:
+		return rc.IsBounced() && passesFilter(t, r, m, rc)
 	}
-	return passesFilter(t, r, m, rc)
+	return rc.InSafetyNet() && passesFilter(t, r, m, rc)
 }
 
 // passesFilter is like matches, but ignores the delivery's outcome.

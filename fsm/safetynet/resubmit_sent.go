@@ -19,7 +19,8 @@ import (
 //     may have suspended the other message, and sending a new one would bypass
 //     that.
 //  3. It doesn't skip a recipient just because another request has delivered
-//     the message, since the mailbox may have lost it again.
+//     the message, since the mailbox may have lost it again. It does if another
+//     has relayed it, unless Request.AllowDuplicates is set.
 //
 // There's no separate table for this. We look at the resubmissions that
 // requests have created. A dry run creates no messages, so it records what it
@@ -38,13 +39,14 @@ type priorSends struct {
 }
 
 // sendState is the status of an earlier resubmission to a recipient. Zero means
-// there is none. The recipient is skipped in either state.
+// there is none. The recipient is skipped in every state.
 // pendingInOtherRequest also adds to the request's InProgress count.
 type sendState uint8
 
 const (
 	pendingInOtherRequest sendState = 1 // has no outcome yet, and may still fail
-	sentByThisRequest     sendState = 2 // regardless of the outcome
+	resentByOtherRequest  sendState = 2 // accepted by a next hop
+	sentByThisRequest     sendState = 3 // regardless of the outcome
 )
 
 // add records a resubmission to address. If there are several,
@@ -90,6 +92,8 @@ func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 				s.add(rc.Address, sentByThisRequest)
 			case rc.State == tables.Pending && skipsPending: // rule 2
 				s.add(rc.Address, pendingInOtherRequest)
+			case rc.State == tables.Relayed && d.request.Relay.Relayed && skipsPending: // rule 3
+				s.add(rc.Address, resentByOtherRequest)
 			}
 		}
 	}

@@ -173,9 +173,9 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 func clearUnsent(t *tables.Tx, r *tables.Request) {
 	// r proves nothing if it's a shadow request, which only keeps counts, or if
 	// it may have left out some mail. It may have had a filter or an exemption,
-	// selected only bounced mail (Bounced), or skipped an alias, a reused
+	// selected only bounced or relayed mail, or skipped an alias, a reused
 	// address or a recipient that another request was still sending to (InProgress).
-	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Bounced || r.ResubmitTo != ""
+	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Bounced || r.Relay.Relayed || r.ResubmitTo != ""
 	hasSkipped := func(part tables.Request) bool {
 		return part.Counts.InProgress+part.Counts.Aliased+part.Counts.Reused > 0
 	}

@@ -22,6 +22,7 @@ import (
 // key, and the comments list the rest of the key. Key.Str appends a string that
 // more components will follow, and Key.Text appends the last one.
 const (
+	dirApplication  = 'a' // name
 	dirDomain       = 'd' // domain name
 	dirMailbox      = 'm' // address or alias
 	dirGroup        = 'G' // address; the value is the current version number

@@ -20,6 +20,9 @@ type directoryCache struct {
 	Groups    cache[uint64]
 	Databases cache[Database]
 	NextHops  cache[directory.NextHop]
+
+	Applications    cache[directory.Application]
+	AllApplications cache[[]directory.Application] // has a single entry
 }
 
 // lookupCache returns the cache in t.CachedSettings. If the settings have been

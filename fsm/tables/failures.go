@@ -110,7 +110,7 @@ func (t Tables) FailingReply(nextHop directory.Addr, f Failure) *mail.Reply {
 		return nil
 	}
 	r := &m.Recipients[f.Index]
-	if r.State != Pending || r.RecordedHop() != nextHop || t.Settings().IsSuspended(r.Destination()) {
+	if r.State != Pending || r.RecordedHop() != nextHop || t.Settings().Holds(m.LaneIn(r.Destination())) {
 		return nil
 	}
 	return r.Reply

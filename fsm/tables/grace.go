@@ -21,11 +21,12 @@ type QueueGrace struct {
 // will bounce m. This is normally message-expiration-timeout after m was
 // accepted, but is at least GracePeriod after an administrator resumed or
 // redirected the message (m.GraceUntil) or lifted a suspension that covered the
-// queue. An outage can postpone it further; see Boundary.GraceFor.
+// queue or m's application. An outage can postpone it further; see Boundary.GraceFor.
 func (s *Settings) BounceTime(m *Message, queue mail.QueueKey) mail.Time {
 	at := max(m.Accepted.Add(s.Params.MessageExpirationTimeout), m.GraceUntil)
 	for _, resumed := range s.Boundary.ResumedQueues {
-		if resumed.Queue.Covers(queue) && m.Accepted <= resumed.At {
+		isApplication := m.Trace.Application != "" && resumed.Queue == mail.QueueApplication.Key(m.Trace.Application)
+		if (isApplication || resumed.Queue.Covers(queue)) && m.Accepted <= resumed.At {
 			at = max(at, resumed.At.Add(GracePeriod))
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // is a range of keys. A key consists of 'r' (for replicated), the table's
 // letter, and then the table's components. Their order determines what a single
 // scan can find. Times and IDs are big-endian, so they sort chronologically. A
-// new table can take any unused letter, but existing ones are stored on disk
+// new table can take any unused character, but existing ones are stored on disk
 // and must never change.
 //
 // Each comment below has the form "components: contents", omitting the contents
@@ -45,7 +45,7 @@ const (
 	TabSafetyNet  = 'n' // index: database, delivery time, id, recipient: deliveries that can be resubmitted
 	TabOwner      = 'o' // index: primary server, id: active messages
 	tabParam      = 'p' // parameter name
-	TabDue        = 'q' // index: primary server, destination, next attempt, id: the delivery queues
+	TabDue        = 'q' // index: primary server, lane, next attempt, id: the delivery queues
 	tabSubmission = 's' // content ID: the result of a submission that was rejected or whose message is gone
 	TabSubmitted  = 't' // index: time, content ID: tabSubmission by age
 	TabShadow     = 'u' // index: shadow server, id: active messages
@@ -88,6 +88,10 @@ const (
 	tabStored     = 'C' // client kind and name: bytes of mail stored for that client
 	tabPurged     = 'G' // lowercase database name: the period purged by an administrator
 	tabMailCount  = 'M' // minute, nonce: a member's mail statistics for that minute
+
+	TabRelayed     = '1' // index: like TabSafetyNet, with an empty database, for relayed mail
+	TabRelayFailed = '2' // index: like TabRelayed, for mail that failed at its next hop
+	TabUpdates     = '3' // index: time, id: queued events that may expire, by the start of their lifetime
 )
 
 // Keys of the single-row tables.

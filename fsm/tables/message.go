@@ -71,7 +71,8 @@ type Message struct {
 	// plus message-expiration-timeout.
 	ShadowHoldStart  mail.Time `cbor:"20,keyasint,omitempty"`
 	PinnedForRequest uint64    `cbor:"24,keyasint,omitempty"` // one of the requests keeping it past its hold time
-	// KeptAt is when the message last got another hold time; see Tables.IsKeptForSender.
+	// KeptAt is when the message last got another hold time (see Tables.IsKeptForSender)
+	// or, if it's a queued event, another lifetime.
 	KeptAt mail.Time `cbor:"57,keyasint,omitempty" format:"2"`
 	// LostPrimary is a former primary server that was removed without handing the
 	// message over. Resubmissions are reported as made on its behalf.
@@ -118,6 +119,9 @@ func (m *Message) HasNullSender() bool { return m.Envelope.ReversePath == "" }
 
 // IsDSN reports whether the message is a DSN that we generated.
 func (m *Message) IsDSN() bool { return !m.Origin.IsZero() && m.Request == 0 }
+
+// IsEvent reports whether the message is a DSN for an application's webhook.
+func (m *Message) IsEvent() bool { return m.Envelope.Webhook != "" }
 
 // IsSubmitted reports whether the message comes from a client that may relay,
 // and that isn't passing on someone else's mail with XFORWARD.

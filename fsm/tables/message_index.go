@@ -33,6 +33,9 @@ func (m *Message) Indexes() []Key {
 		if m.Status == StatusPiece {
 			keys = append(keys, Tab(tabChild).ID(m.Parent).ID(m.ID))
 		}
+		if m.Envelope.IsUpdate {
+			keys = append(keys, Tab(TabUpdates).Time(max(m.Accepted, m.KeptAt)).ID(m.ID))
+		}
 		keys = append(keys, m.dueKeys()...)
 	} else {
 		if m.Shadow != 0 && m.Status == StatusFinished { // the shadow server has yet to be told that it's finished
@@ -71,6 +74,9 @@ func (m *Message) Indexes() []Key {
 		// on request.
 		if r.IsBounced() {
 			keys = append(keys, Tab(TabBounced).Bytes(m.DeliverySuffix(i)))
+		}
+		if r.MayResend {
+			keys = append(keys, RelayIndex(r.State != Relayed).Bytes(m.DeliverySuffix(i)))
 		}
 		if r.Unrestored && r.InSafetyNet() {
 			keys = append(keys, Tab(tabUnrestored).U64(m.Request).ID(m.ID))
@@ -121,9 +127,18 @@ func (m *Message) dueKeys() []Key {
 		}
 	}
 	for d, at := range next { // map order is harmless, since Indexes sorts the keys
-		keys = append(keys, Tab(TabDue).Member(m.Primary).Queue(d).Time(at).ID(m.ID))
+		keys = append(keys, Tab(TabDue).Member(m.Primary).Lane(m.LaneIn(d)).Time(at).ID(m.ID))
 	}
 	return keys
+}
+
+// RelayIndex returns the key prefix for the recipients with MayResend that have
+// failed, or for those that haven't.
+func RelayIndex(failed bool) Key {
+	if failed {
+		return Tab(TabRelayFailed)
+	}
+	return Tab(TabRelayed)
 }
 
 // MessageIDPrefix returns the TabMessageID key prefix for the Message-ID s. The
@@ -134,4 +149,5 @@ func MessageIDPrefix(s string) Key { return Tab(TabMessageID).U64(xxhash.Sum64St
 var IndexTables = []byte{
 	tabDiscard, TabExpiry, TabMessageID, tabChild, TabSafetyNet, TabOwner, TabDue,
 	TabShadow, TabAtRisk, tabExpand, TabOrigin, TabPinned, tabLost, tabParked, TabBounced, tabUnrestored, TabRetained,
+	TabRelayed, TabRelayFailed, TabUpdates,
 }

@@ -2,7 +2,9 @@ package tables
 
 import (
 	"iter"
+	"math"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -78,10 +80,21 @@ func (t Tables) Batches(ids []mail.ID, limit int) (batches [][]mail.ID) {
 // AllActive iterates over the active messages of all owners.
 func (t Tables) AllActive() iter.Seq[*Message] { return t.messagesWithPrefix(Tab(TabOwner)) }
 
-// CountActive returns the number of active messages in the cluster. It stops
-// counting at limit.
-func (t Tables) CountActive(limit int64) (n int64) {
-	for range t.ScanPrefix(Tab(TabOwner)) {
+// CountActive returns the number of active messages in the cluster, for back
+// pressure. It stops counting at limit. Events don't count, since a dead webhook
+// mustn't make us refuse mail.
+func (t Tables) CountActive(limit int64) int64 {
+	webhooks := string(directory.WebhookNamed("").Queue())
+	events := t.countKeys(Tab(tabParked).Text(webhooks), math.MaxInt64)
+	for _, m := range t.Settings().Members {
+		events += t.countKeys(Tab(TabDue).Member(m.ID).Text(webhooks), math.MaxInt64)
+	}
+	return t.countKeys(Tab(TabOwner), min(limit, math.MaxInt64-events)+events) - events
+}
+
+// countKeys returns the number of keys with a prefix, stopping at limit.
+func (t Tables) countKeys(prefix Key, limit int64) (n int64) {
+	for range t.ScanPrefix(prefix) {
 		if n++; n >= limit {
 			break
 		}

@@ -119,6 +119,14 @@ type Recipient struct {
 	// it, or zero if it's being kept because of a database outage.
 	Retained    bool   `cbor:"32,keyasint,omitempty"`
 	RetainedFor uint64 `cbor:"33,keyasint,omitempty"`
+
+	// MayResend is set if the recipient was relayed or has failed at its next hop,
+	// and a request for relayed mail can select it. It's never set in format 1, in
+	// a DSN, or after an administrator's bounce.
+	MayResend bool `cbor:"46,keyasint,omitempty" format:"2"`
+	// IsUnknown is set along with MayResend if the next hop said that the mailbox
+	// doesn't exist.
+	IsUnknown bool `cbor:"47,keyasint,omitempty" format:"2"`
 }
 
 // sharesRoute reports whether r and other were resolved the same way and last

@@ -62,7 +62,7 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.IsNeeded {
 				o.needed++
 			}
-		case Delivered:
+		case Delivered, Relayed:
 			o.delivered++
 			if rc.Duplicate {
 				o.duplicates++

@@ -52,6 +52,16 @@ func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
 	return slices.ContainsFunc(s.Suspended, func(suspended mail.QueueKey) bool { return suspended.Covers(queue) })
 }
 
+// Holds reports whether a lane's queue or application is suspended.
+func (s *Settings) Holds(l Lane) bool {
+	return s.IsSuspended(l.Queue) || s.HoldsApplication(l.Application)
+}
+
+// HoldsApplication reports whether the named application itself is suspended.
+func (s *Settings) HoldsApplication(name string) bool {
+	return name != "" && len(s.Suspended) > 0 && slices.Contains(s.Suspended, mail.QueueApplication.Key(name))
+}
+
 // IsVoter reports whether the member votes in Raft elections.
 func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
 

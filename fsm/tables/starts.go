@@ -45,7 +45,7 @@ func (t *Tx) KeysBefore(table byte, cutoff mail.Time, limit int) (keys []Key) {
 // before now.
 func isBackdated(k Key, now mail.Time) bool {
 	switch k[1] {
-	case TabExpiry, TabSubmitted, TabRequestEnded:
+	case TabExpiry, TabSubmitted, TabRequestEnded, TabUpdates:
 		return timeAt(k, 2) < now
 	}
 	return false

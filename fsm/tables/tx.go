@@ -118,9 +118,9 @@ func (t *Tx) invalidateSettings(k Key) {
 			return
 		}
 		t.CachedSettings = nil
-		// A next-hop row only holds the settings for connecting to a server, so
-		// it can't change where mail goes.
-		t.DirectoryChanged = t.DirectoryChanged || k[2] != dirNextHop
+		// The settings of next hops and applications can't change where queued
+		// mail goes.
+		t.DirectoryChanged = t.DirectoryChanged || k[2] != dirNextHop && k[2] != dirApplication
 	case tabParam, tabBoundary, tabMember, tabSuspension, tabDatabase:
 		t.CachedSettings = nil
 	}

@@ -26,6 +26,8 @@ func (t Tables) VersionOf(kind ops.Object, name string) uint64 {
 		settings, _ = t.Group(directory.AddressKey(name), directory.CurrentVersion)
 	case ops.NextHop:
 		settings, _ = t.NextHop(directory.Addr(name))
+	case ops.Application:
+		settings, _ = t.Application(directory.ApplicationKey(name))
 	case ops.Database:
 		d, _ := t.Database(name)
 		for i := range d.Copies {

@@ -18,6 +18,7 @@ import (
 //   - lmtp://HOST:PORT or lmtps://HOST:PORT, or lmtp:///PATH for a Unix socket
 //   - mx:DOMAIN, for that domain's MX hosts, or [AnyMX]
 //   - maildir:PATH
+//   - webhook:NAME, which only takes an application's events
 //
 // It holds what the administrator typed, which may not be valid. Use Key to
 // compare addresses, and String to show them.
@@ -27,6 +28,7 @@ type Addr string
 const (
 	MX      = "mx"
 	Maildir = "maildir"
+	Webhook = "webhook"
 )
 
 // AnyMX routes each recipient to its own domain's MX hosts. Its settings apply
@@ -38,6 +40,9 @@ var defaultPorts = map[string]string{"smtp": "25", "smtps": "465", "lmtp": "24",
 
 // MXOf returns the address of a domain's MX hosts.
 func MXOf(domain string) Addr { return AnyMX + Addr(domain) }
+
+// WebhookNamed returns the address of a webhook.
+func WebhookNamed(name string) Addr { return Addr(Webhook + ":" + name) }
 
 // HopOf returns the next hop that a queue delivers to, or "" if it isn't a relay queue.
 func HopOf(queue mail.QueueKey) Addr {
@@ -104,7 +109,10 @@ func (a Addr) IsMX() bool { return strings.HasPrefix(string(a), AnyMX) }
 // IsMaildir reports whether a is a directory that members write to themselves.
 func (a Addr) IsMaildir() bool { return strings.HasPrefix(string(a), Maildir+":") }
 
-// Target returns the domain of an MX address, or the path of a Maildir.
+// IsWebhook reports whether a is an HTTP endpoint in the members' configuration.
+func (a Addr) IsWebhook() bool { return a.Scheme() == Webhook }
+
+// Target returns the domain of an MX address, the path of a Maildir, or the name of a webhook.
 func (a Addr) Target() string {
 	_, target, _ := strings.Cut(string(a), ":")
 	return target

@@ -65,6 +65,15 @@ type NextHop struct {
 	// Fallback is the address of a smart host that takes the mail if we can't
 	// connect or log in to this one. Its own Fallback is ignored.
 	Fallback Addr `cbor:"15,keyasint,omitempty" json:"fallback,omitempty"`
+
+	// RemoveHeaders names the header fields to remove from relayed mail.
+	RemoveHeaders []string `cbor:"16,keyasint,omitempty" json:"remove_headers,omitempty" format:"2"`
+	// AddHeaders lists fields to add, as "NAME: VALUE". They replace the message's
+	// own fields with those names.
+	AddHeaders []string `cbor:"17,keyasint,omitempty" json:"add_headers,omitempty" format:"2"`
+	// DKIM lists the domains to sign submitted mail for. Their keys are kept in
+	// each member's own configuration.
+	DKIM []string `cbor:"18,keyasint,omitempty" json:"dkim,omitempty" format:"2"`
 }
 
 // Settings formats h for display, using the names of the command-line options.
@@ -102,6 +111,10 @@ func (h NextHop) Settings() string {
 		}
 	}
 
+	s = slices.Concat(s, listOption("remove-header", h.RemoveHeaders), listOption("dkim", h.DKIM))
+	for _, field := range h.AddHeaders {
+		s = append(s, "add-header="+strconv.Quote(field))
+	}
 	return strings.Join(s, " ")
 }
 
@@ -176,6 +189,9 @@ func (h NextHop) Validate() error {
 	}
 	if err := h.checkFallback(); err != nil {
 		return fmt.Errorf("fallback: %w", err)
+	}
+	if err := h.checkEdits(); err != nil {
+		return err
 	}
 
 	policy := h.Policy()

@@ -2,7 +2,8 @@
 // mail goes to a mailbox database, is relayed to another mail system (the next
 // hop), or fails.
 //
-// The directory consists of [Domain], [Mailbox], [Group] and [NextHop] entries.
+// The directory consists of [Domain], [Mailbox], [Group] and [NextHop] entries,
+// and the [Application] policies that restrict who may send where.
 // This package defines and validates the entries but doesn't store them.
 // Callers provide access through a [Lookup], using normalized addresses and
 // domain names as keys (see [Key]).

@@ -31,6 +31,14 @@ func SenderKey(sender string) string {
 	return AddressKey(sender)
 }
 
+// isPattern reports whether s is an address or @DOMAIN.
+func isPattern(s string) bool {
+	if domain, ok := strings.CutPrefix(s, "@"); ok {
+		return isValidDomain(domain)
+	}
+	return checkAddress("", s) == nil
+}
+
 // ForSender returns a view of l in which the default route has the next hop for
 // the given envelope sender. If coversSubaddresses is set, a subaddress without a
 // route of its own takes that of its base address.
@@ -97,9 +105,8 @@ func (d Domain) checkSenderRoutes() error {
 
 	seen := map[string]bool{}
 	for _, r := range d.SenderRoutes {
-		domain, isDomain := strings.CutPrefix(r.Sender, "@")
 		switch {
-		case isDomain && !isValidDomain(domain), !isDomain && checkAddress("sender", r.Sender) != nil:
+		case !isPattern(r.Sender):
 			return fmt.Errorf("%q is neither an address nor @DOMAIN", r.Sender)
 		case seen[r.Sender]:
 			return fmt.Errorf("%s has two routes", r.Sender)

@@ -61,6 +61,15 @@ func (l *Limiter) Allow(prefix netip.Prefix, now time.Time) bool {
 	return l.useBucket(prefix, now).AllowN(now, 1)
 }
 
+// Refund returns the token that [Limiter.Allow] took.
+func (l *Limiter) Refund(prefix netip.Prefix, now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if e := l.networks[prefix]; e != nil {
+		e.Value.(*network).bucket.ReserveN(now, -1)
+	}
+}
+
 // Delay reserves a token from the network's bucket and returns how long the
 // client must wait for it. If the wait would exceed maxWait, it reserves
 // nothing and returns false.

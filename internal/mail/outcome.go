@@ -93,8 +93,8 @@ type Outcome struct {
 	Blame Blame `cbor:"18,keyasint,omitempty"`
 	// ViaFallback is set if the attempt went to the fallback of Queue's next hop.
 	ViaFallback bool `cbor:"19,keyasint,omitempty"`
-	// RejectsAddress is set if one of our DSNs failed because its recipient's
-	// mailbox is unknown, disabled or full.
+	// RejectsAddress is set if the recipient failed because its mailbox is unknown
+	// or disabled or, for one of our DSNs, full.
 	RejectsAddress bool `cbor:"20,keyasint,omitempty" format:"2"`
 }
 

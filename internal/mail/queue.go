@@ -38,6 +38,10 @@ const (
 	QueueRelay    QueueKind = "relay"    // mail for a next hop
 )
 
+// QueueApplication isn't a destination. Suspending its key holds an application's
+// mail in every queue.
+const QueueApplication QueueKind = "application"
+
 // Key returns the key for a queue of kind k, where name is a database or next hop.
 func (k QueueKind) Key(name string) QueueKey { return QueueKey(string(k) + "/" + name) }
 

@@ -51,6 +51,12 @@ type Envelope struct {
 	// Author is the From address of submitted mail with the null sender, which
 	// it stands in for when a sender route is chosen. It may be empty.
 	Author string `cbor:"11,keyasint,omitempty" format:"2"`
+
+	// Webhook is only set in an event, which is a DSN whose content is JSON. It
+	// names the webhook that the event is posted to.
+	Webhook string `cbor:"12,keyasint,omitempty" format:"2"`
+	// IsUpdate is set in an event that reports a success or delay, and so may expire.
+	IsUpdate bool `cbor:"13,keyasint,omitempty" format:"2"`
 }
 
 // MaxLineLength is the longest line that servers have to accept, in bytes and
@@ -90,6 +96,15 @@ type Trace struct {
 	Client Client `cbor:"8,keyasint,omitzero"`
 
 	Forwarded Forwarded `cbor:"9,keyasint,omitzero"`
+
+	// Application is the name of the client's declared application. Other
+	// submitted mail has its lowercase login, or else its IP address.
+	Application string `cbor:"10,keyasint,omitempty" format:"2"`
+	// AuthorDomain is the normalized domain of the From address, if the client
+	// was granted that address. Only such mail may get our DKIM signature.
+	AuthorDomain string `cbor:"11,keyasint,omitempty" format:"2"`
+	// Passes is the number of Received fields that any mailraft cluster had added.
+	Passes int `cbor:"12,keyasint,omitempty" format:"2"`
 }
 
 // Forwarded holds the details about the original client that an upstream mail

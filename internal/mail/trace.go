@@ -1,6 +1,7 @@
 package mail
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"strings"
@@ -15,8 +16,18 @@ func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 	if t.Name != "" {
 		client = cleanWord(t.Name, "") + " " + client
 	}
-	field := fmt.Appendf(nil, "Received: from %s (%s)\r\n\tby %s with %s id %s",
-		cleanWord(t.Helo, "unknown"), client, cleanWord(t.By, "localhost"), cleanWord(t.Protocol, "SMTP"), id)
+	return t.received(fmt.Sprintf("from %s (%s)\r\n\t", cleanWord(t.Helo, "unknown"), client), id, at, recipients)
+}
+
+// AnonymousReceived is like [Trace.Received], but doesn't name the client, and
+// stands in for all the earlier Received fields too. It repeats itself for each
+// of t.Passes, so that a mail loop is still detected.
+func (t Trace) AnonymousReceived(id ID, at Time, recipients []string) []byte {
+	return bytes.Repeat(t.received("" /* from */, id, at, recipients), 1+t.Passes)
+}
+
+func (t Trace) received(from string, id ID, at Time, recipients []string) []byte {
+	field := fmt.Appendf(nil, "Received: %sby %s with %s id %s", from, cleanWord(t.By, "localhost"), cleanWord(t.Protocol, "SMTP"), id)
 	if len(recipients) == 1 {
 		field = fmt.Appendf(field, "\r\n\tfor <%s>", recipients[0])
 	}

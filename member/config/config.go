@@ -214,8 +214,7 @@ func ExtractDir(text string) (dir string) {
 //
 // The member can run without them, but with reduced functionality. Missing SMTP
 // files keep listeners closed, a missing password leaves mail queued for the
-// server that requires it, and a missing DKIM key means that bounces are sent
-// unsigned.
+// server that requires it, and so does a missing DKIM key or webhook secret.
 func (c *Config) Check() error {
 	if err := c.SMTP.Check(); err != nil {
 		return err
@@ -226,8 +225,7 @@ func (c *Config) Check() error {
 	if _, err := c.Cluster.JoinSecret(); err != nil && c.Cluster.FormsItself() {
 		return err
 	}
-	_, err := c.SigningKey()
-	return err
+	return nil
 }
 
 // Warnings describes likely mistakes that don't prevent the member from running.
@@ -235,6 +233,10 @@ func (c *Config) Warnings() (list []string) {
 	if name := cmp.Or(c.Deliver.HELOName, c.Hostname); !strings.Contains(name, ".") {
 		list = append(list, fmt.Sprintf("HELO name %q is not fully qualified, so other servers will reject mail from this host; "+
 			"set hostname or deliver.helo-name to a name such as mx1.example.org", name))
+	}
+	if len(c.Deliver.DKIM) > 0 && c.hostSigningDomain() == "" {
+		list = append(list, fmt.Sprintf("deliver.dkim: no key covers the hostname %s, so bounces and alerts are only signed "+
+			"if they go through a smart host with alert-sender", c.Hostname))
 	}
 	if _, err := os.Stat(c.SMTP.Auth.Dovecot); c.SMTP.Auth.Dovecot != "" && err != nil {
 		list = append(list, fmt.Sprintf("smtp.auth.dovecot: users cannot log in: %v; check the path and start Dovecot", err))

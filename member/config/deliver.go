@@ -24,7 +24,9 @@ type Deliver struct {
 	MaxMessages int `toml:"messages-per-connection"`
 	// Credentials is keyed by the name that a next hop's credential setting refers to.
 	Credentials map[string]Credential `toml:"credential"`
-	DKIM        []DKIM                `toml:"dkim"` // keys for signing DSNs and alerts
+	DKIM        []DKIM                `toml:"dkim"` // keys for signing mail
+	// Webhooks is keyed by the name that an application's webhook setting refers to.
+	Webhooks map[string]Webhook `toml:"webhook"`
 	// IMAP holds the logins used after a failover to see which messages a
 	// mailbox already has.
 	IMAP    []IMAP       `toml:"imap"`
@@ -65,12 +67,18 @@ func (d *Deliver) complete() error {
 		}
 	}
 
+	for name, w := range d.Webhooks {
+		if err := w.validate(name); err != nil {
+			return fmt.Errorf("deliver.webhook.%s: %w", name, err)
+		}
+	}
+
 	return errors.Join(d.completeIMAP(), d.completeDKIM())
 }
 
 // Check returns an error if a credential has no hosts, an unreadable file or an
-// expired certificate, or if an IMAP login's password or CA file can't be read.
-// The member can still run.
+// expired certificate, or if a file for an IMAP login, DKIM key or webhook can't be
+// used. The member can still run.
 func (d *Deliver) Check() error {
 	_, err := d.FindUnusable()
 	return err
@@ -86,6 +94,16 @@ func (d *Deliver) FindUnusable() (setting string, err error) {
 	for _, c := range d.IMAP {
 		if _, err := c.readLogin(); err != nil {
 			return "deliver.imap", fmt.Errorf("deliver.imap: %w", err)
+		}
+	}
+	for _, k := range d.DKIM {
+		if _, err := d.SigningKey(k.Domain); err != nil {
+			return "deliver.dkim", err
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(d.Webhooks)) {
+		if _, err := d.Endpoint(name); err != nil {
+			return "deliver.webhook." + name, err
 		}
 	}
 	return "", nil

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/phrase"
 
@@ -20,8 +21,8 @@ import (
 )
 
 // DKIM configures a domain's signing key (RFC 6376). The member uses it to sign
-// the mail it generates, such as bounces, because receivers may reject unsigned
-// mail.
+// the mail it generates, such as bounces, and the submitted mail for any next hop
+// that lists the domain.
 //
 // The key is stored in a separate file, which keeps it out of both the
 // configuration and the replicated state. The file is read for every message,
@@ -38,7 +39,7 @@ func (d *Deliver) completeDKIM() error {
 	seen := map[string]bool{}
 	for i := range d.DKIM {
 		k := &d.DKIM[i]
-		k.Domain = strings.ToLower(strings.TrimSuffix(k.Domain, "."))
+		k.Domain = directory.DomainKey(k.Domain)
 		// Validate the DNS record's name by parsing it as the domain of a dummy
 		// address.
 		name, err := mail.ParseAddress("x@" + k.Selector + "._domainkey." + k.Domain)
@@ -56,35 +57,43 @@ func (d *Deliver) completeDKIM() error {
 }
 
 // SigningKey loads the DKIM key for delivery status notifications (DSNs) and
-// alerts, whose From address is at c.Hostname. It picks the key for that name
-// or its closest parent domain, since DMARC's relaxed alignment accepts either.
-//
-// It returns nil if no keys are configured, and an error if none matches or the
-// matching key can't be loaded.
+// alerts, whose From address is at c.Hostname. It returns nil if there's no key
+// for that name or a parent domain.
 func (c *Config) SigningKey() (*dkim.SignOptions, error) {
-	if len(c.Deliver.DKIM) == 0 {
+	domain := c.hostSigningDomain()
+	if domain == "" {
 		return nil, nil
 	}
+	return c.Deliver.SigningKey(domain)
+}
 
-	var best DKIM
+func (c *Config) hostSigningDomain() string {
+	var domains []string
 	for _, k := range c.Deliver.DKIM {
-		coversHost := strings.HasSuffix("."+strings.ToLower(c.Hostname), "."+k.Domain)
-		if coversHost && len(k.Domain) > len(best.Domain) {
-			best = k
-		}
+		domains = append(domains, k.Domain)
 	}
-	if best.Domain == "" {
-		return nil, fmt.Errorf("deliver.dkim: DSNs will not be signed: "+
-			"no key for hostname %s or any parent domain", c.Hostname)
+	return directory.SigningDomain(domains, directory.DomainKey(c.Hostname))
+}
+
+// HasSigningKey reports whether a DKIM key is configured for a domain, which must be normalized.
+func (d *Deliver) HasSigningKey(domain string) bool {
+	return slices.ContainsFunc(d.DKIM, func(k DKIM) bool { return k.Domain == domain })
+}
+
+// SigningKey loads the DKIM key for a domain, which must be normalized.
+func (d *Deliver) SigningKey(domain string) (*dkim.SignOptions, error) {
+	i := slices.IndexFunc(d.DKIM, func(k DKIM) bool { return k.Domain == domain })
+	if i < 0 {
+		return nil, fmt.Errorf("[[deliver.dkim]] for %s is missing from the configuration", domain)
+	}
+	key, err := readPrivateKey(d.DKIM[i].KeyFile)
+	if err != nil {
+		return nil, fmt.Errorf("deliver.dkim: key-file %s: %w", d.DKIM[i].KeyFile, err)
 	}
 
-	key, err := readPrivateKey(best.KeyFile)
-	if err != nil {
-		return nil, fmt.Errorf("deliver.dkim: DSNs will not be signed: key-file %s: %w", best.KeyFile, err)
-	}
 	return &dkim.SignOptions{
-		Domain:                 best.Domain,
-		Selector:               best.Selector,
+		Domain:                 domain,
+		Selector:               d.DKIM[i].Selector,
 		Signer:                 key,
 		HeaderKeys:             slices.Repeat(signedFields, 2),
 		HeaderCanonicalization: dkim.CanonicalizationRelaxed,
@@ -92,13 +101,14 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 	}, nil
 }
 
-// signedFields lists the headers used in DSNs and alerts, plus others that mail
-// clients display. We oversign by listing each one twice. That prevents a DSN's
+// signedFields lists the headers that mail clients display or act on. We oversign
+// by listing each one twice. That prevents a
 // recipient from adding a header and replaying the message with a valid
 // signature (RFC 6376 §8.15).
 var signedFields = []string{
 	"From", "Sender", "Reply-To", "To", "Cc", "Subject", "Date", "Message-ID", "In-Reply-To", "References", "Auto-Submitted",
 	"MIME-Version", "Content-Type", "Content-Transfer-Encoding", "Content-Disposition", "List-Unsubscribe",
+	"List-Unsubscribe-Post", // RFC 8058 §4
 }
 
 // minRSABits is the smallest RSA key size that verifiers accept (RFC 8301 §3.2).

@@ -22,10 +22,11 @@ import (
 // Mail that yields to new mail at a smart host's limits has wait lists too. See
 // turns.go.
 
-// backlog holds a Schedule's scan position and wait lists for one destination's
-// queue. Schedule.addScheduled moves the position back when a new attempt is
+// backlog holds a Schedule's scan position and wait lists for one lane.
+// Schedule.addScheduled moves the position back when a new attempt is
 // scheduled before it.
 type backlog struct {
+	lane tables.Lane
 	// Entries due before scanFrom have been scanned. It's set to the constant
 	// never when a scan reaches the end of the queue.
 	scanFrom  mail.Time
@@ -67,7 +68,7 @@ func (b *backlog) unlist(entry tables.QueueEntry, mailbox string) {
 	}
 }
 
-// collectJobs adds delivery jobs for a destination until the query has limit
+// collectJobs adds delivery jobs from a lane until the query has limit
 // jobs in total. It serves the mailboxes' wait lists first, then resumes scanning
 // the queue, which is sorted by entry.Next, the time of the next attempt. Any
 // room that's left goes to the mail that yields to it.
@@ -105,7 +106,7 @@ func (q *dueQuery) scanQueue(b *backlog, to deliver.Destination, limit int) {
 	}
 	from := b.scanFrom
 	b.scanFrom = never
-	for entry := range q.v.QueueEntriesFrom(q.self, to.Key, from) {
+	for entry := range q.v.LaneEntries(q.self, b.lane, from) {
 		switch {
 		case len(b.listed[entry]) > 0:
 		case entry.Next > q.now || q.mustStop(limit):
@@ -134,14 +135,13 @@ func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destinat
 	seen := 0
 	for ; seen < len(list) && !q.isBusy(mailbox); seen++ {
 		entry := list[seen]
-		// The job may have been added from another of its lists, or in an earlier pass.
-		isAdded := (len(b.listed[entry]) > 1 || isLaterList(mailbox)) && q.hasJob(entry.ID, to)
-		// entry.Next can be in the future if the clock was set back.
-		if entry.Next > q.now || isAdded || q.Skip(entry.ID, to) {
+		// entry.Next can be in the future if the clock was set back. The job may have
+		// been added from another of its lists, or in an earlier round.
+		if entry.Next > q.now || q.added[entry.ID] || q.Skip(entry.ID, to) {
 			kept = append(kept, entry)
 			continue
 		}
-		if !q.v.HasQueueEntry(q.self, to.Key, entry) {
+		if !q.v.HasQueueEntry(q.self, b.lane, entry) {
 			b.unlist(entry, mailbox)
 			continue
 		}
@@ -164,11 +164,6 @@ func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destinat
 	if len(b.waitLists[mailbox]) == 0 {
 		delete(b.waitLists, mailbox)
 	}
-}
-
-// hasJob reports whether this query has already added a job for the message.
-func (q *dueQuery) hasJob(id mail.ID, to deliver.Destination) bool {
-	return slices.ContainsFunc(q.jobs, func(j deliver.Job) bool { return j.ID == id && j.Destination.Key == to.Key })
 }
 
 // mustStop reports whether the query has limit jobs, or has read too many

@@ -93,7 +93,7 @@ func startRelay(t *testing.T, state *admintest.Boundary, hop directory.NextHop, 
 // sharedState lets several schedulers use one state machine, by making them rescan.
 type sharedState struct{ *admintest.Boundary }
 
-func (sharedState) TakeScheduled(mail.MemberID) map[mail.QueueKey]mail.Time { return nil }
+func (sharedState) TakeScheduled(mail.MemberID) map[tables.Lane]mail.Time { return nil }
 
 // deadServer stands in for the mailbox database's server.
 type deadServer struct{}

@@ -160,8 +160,8 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	for await.Sleep(q.ctx, detourInterval) {
 		var wg sync.WaitGroup
 		for _, to := range d.Destinations() {
-			if to.Addr.IsMX() {
-				continue // MX domains are never detoured, and thousands of them may be failing
+			if to.Addr.IsMX() || to.Addr.IsWebhook() {
+				continue // these are never detoured, and thousands of MX domains may be failing
 			}
 			if to.Failures > 0 || to.Stalled || to.Fallback != "" { // held mail can't use the fallback
 				wg.Go(func() { q.takeDetour(d, to) })
@@ -215,13 +215,17 @@ func (q *Queue) detourCandidates(key mail.QueueKey) (addr directory.Addr, ids []
 	to, _ := ResolveDestination(v, key)
 	now := v.Applied().Time
 	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourCooldown }
-	// The entries are in order of next attempt, and include future ones.
-	for entry := range v.QueueEntries(q.Self, key) {
-		if entry.Next.Sub(now) > detourLookahead || len(ids) == maxDetourMessages {
-			break
-		}
-		if m, ok := v.Message(entry.ID); ok && !slices.ContainsFunc(m.Events, isRecentMove) {
-			ids = append(ids, entry.ID)
+	lanes := slices.DeleteFunc(v.LanesOf(q.Self, key), func(l tables.Lane) bool { return v.Settings().HoldsApplication(l.Application) })
+	for _, lane := range lanes {
+		// Each lane gets its share, so that a flood doesn't keep the others here.
+		limit := min(maxDetourMessages, len(ids)+max(1, maxDetourMessages/len(lanes)))
+		for entry := range v.LaneEntries(q.Self, lane, 0 /* from */) {
+			if entry.Next.Sub(now) > detourLookahead || len(ids) == limit {
+				break
+			}
+			if m, ok := v.Message(entry.ID); ok && !slices.ContainsFunc(m.Events, isRecentMove) {
+				ids = append(ids, entry.ID)
+			}
 		}
 	}
 	return to.Addr, ids

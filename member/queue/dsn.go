@@ -85,15 +85,15 @@ func (q *Queue) triggerDelayWarnings() {
 // delay warning, scanning from the given ID. The next scan should start at
 // next.
 func delayedMessages(v *tables.View, self mail.MemberID, from mail.ID) (ids []mail.ID, next mail.ID) {
-	p, now := v.Params(), v.Applied().Time
+	s, now := v.Settings(), v.Applied().Time
 	next = from
 	for m := range v.ActiveFrom(self, from) {
-		isTooYoung := m.ID.Time() > now.Add(-p.DelayNotificationTimeout)
+		isTooYoung := m.ID.Time() > now.Add(-s.Params.DelayNotificationTimeout)
 		if isTooYoung || len(ids) == maxDelays {
 			return ids, m.ID
 		}
 		next = m.ID
-		if queue.NeedsDelayWarning(m, &p, now) && !waitsForBounceRoute(v, m) {
+		if queue.NeedsDelayWarning(m, s, now) && !waitsForBounceRoute(v, m) {
 			ids = append(ids, m.ID)
 		}
 	}

@@ -43,6 +43,7 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		EnvelopeRecipients: m.Envelope.Recipients,
 		IsDSN:              m.IsDSN(),
 		IsOwn:              isOwn(q.v, m),
+		Application:        q.v.PolicyFor(m),
 	}
 
 	// A contact form or cron job has no other copy of its message. With
@@ -70,6 +71,15 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 	}
 
 	j.Recipients = q.dueRecipients(m, to)
+	if m.IsEvent() {
+		j.Expires = never // see queue.ExpireUpdates
+		return j
+	}
+
+	if to.Key.Kind() == mail.QueueRelay && j.Application.Name != "" && m.Trace.AuthorDomain == "" {
+		hop, _ := directory.SettingsFor(to.Addr, q.v.NextHop)
+		j.LacksGrant = len(hop.DKIM) > 0
+	}
 	if to.Key.Kind() == mail.QueueRelay && !to.IsMX() {
 		hop, _ := q.v.NextHop(to.Addr)
 		j.RetryRejected = hop.RetryRejected

@@ -48,6 +48,9 @@ func isSameServer(a, b mail.QueueKey) bool {
 // waitsForBounceRoute reports whether m is delayed by the next hop that a delay
 // warning would go to. The warning couldn't arrive any sooner than the message.
 func waitsForBounceRoute(v *tables.View, m *tables.Message) bool {
+	if v.PolicyFor(m).Webhook != "" {
+		return false
+	}
 	route := bounceRoute(v, m)
 	return directory.HopOf(route) != "" && slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool {
 		return r.State == tables.Pending && isSameServer(r.Destination(), route)

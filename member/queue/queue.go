@@ -266,6 +266,13 @@ func (q *Queue) IsOurDomain(domain string, isLoginDomain bool) bool {
 	return directory.IsInOwnDomain(v, mail.Address{Domain: domain}) && (isLoginDomain || !d.MayBeOutgoing(v.NextHop))
 }
 
+// Applications returns the declared applications. The caller must not modify them.
+func (q *Queue) Applications() []directory.Application {
+	v := q.State.View()
+	defer v.Close()
+	return v.Applications()
+}
+
 // Report commits the results of delivery attempts and waits until this member
 // has applied them. It implements deliver.Reporter.
 //

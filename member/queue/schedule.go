@@ -22,8 +22,8 @@ import (
 //
 // The cost of a query (a call to Due) must not grow with the amount of mail
 // that can't be delivered yet. A destination therefore sleeps while there is
-// nothing to do for it, and its queue is scanned only once, in order of due
-// time. Its backlog (see backlog.go) holds:
+// nothing to do for it, and each of its lanes (see lanes.go) is scanned only once,
+// in order of due time. A lane's backlog (see backlog.go) holds:
 //
 //   - scanFrom, the due time at which the scan resumes. It's the constant never
 //     if nothing is left to scan.
@@ -39,9 +39,11 @@ type Schedule struct {
 	reroute     func([]mail.ID)          // see NewSchedule
 	isReverted  func(mail.MemberID) bool // see NewSchedule
 
-	backlogs map[mail.QueueKey]*backlog // one per destination with mail, including all awake ones; nil until the first query
-	awake    map[mail.QueueKey]bool     // destinations that may have due mail and be able to take it; Due skips the rest
-	wakeAt   mail.Time                  // earliest time that mail becomes due at a sleeping destination
+	backlogs map[tables.Lane]*backlog     // one per lane with mail; nil until the first query
+	turns    map[mail.QueueKey][]*backlog // the same by destination, in the order in which they're served
+	awake    map[mail.QueueKey]bool       // destinations that may have due mail and be able to take it; Due skips the rest
+	wakeAt   mail.Time                    // earliest time that mail becomes due at a sleeping destination
+	brakes   brakes                       // the applications' rates and suspensions
 
 	// startedAt is the state machine's time at the first call to Due. Older
 	// messages may have been delivered before a restart without the result
@@ -53,10 +55,10 @@ type Schedule struct {
 type State interface {
 	View() *tables.View
 	Changed() <-chan struct{}
-	// TakeScheduled returns the queues in which the given member has had
+	// TakeScheduled returns the lanes in which the given member has had
 	// attempts scheduled since the last call, with the earliest attempt time in
 	// each. It returns nil if that's unknown, as after a snapshot is installed.
-	TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time
+	TakeScheduled(primary mail.MemberID) map[tables.Lane]mail.Time
 	// LastControlIndex returns the index of the last entry that may have called
 	// off a delivery.
 	LastControlIndex() uint64
@@ -97,11 +99,11 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	}
 
 	s.addScheduled(v, scheduled)
-	if limits.Recheck || now >= s.wakeAt {
+	if isReleased := s.brakes.beginQuery(time.Now()); isReleased || limits.Recheck || now >= s.wakeAt {
 		s.wakeDestinations(now)
 	}
 
-	q := dueQuery{Limits: limits, v: v, startedAt: s.startedAt, self: s.self, now: now, params: v.Params()}
+	q := dueQuery{Limits: limits, v: v, startedAt: s.startedAt, self: s.self, now: now, params: v.Params(), added: map[mail.ID]bool{}}
 	settings := v.Settings()
 	var keys []mail.QueueKey // suspending every queue also postpones DSNs, which stay pending in the state
 	if !slices.Contains(settings.Suspended, mail.EveryQueue) {
@@ -130,26 +132,29 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	if q.busyMessages >= maxBusyMessages {
 		return q.jobs, now.Add(time.Millisecond), nil
 	}
-	return q.jobs, s.wakeAt, nil
+	return q.jobs, min(s.wakeAt, s.brakes.nextRelease(now)), nil
 }
 
 // addScheduled wakes the destinations that have newly scheduled attempts, and
 // moves each backlog's scanFrom back to the earliest one. If scheduled is nil,
 // or on the first call, it discards all backlogs and rescans every destination.
-func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
+func (s *Schedule) addScheduled(v *tables.View, scheduled map[tables.Lane]mail.Time) {
 	if scheduled == nil || s.backlogs == nil {
-		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
-		scheduled = map[mail.QueueKey]mail.Time{}
-		for _, key := range v.QueuedDestinations(s.self) {
-			scheduled[key] = 0 // scan the whole queue
+		s.backlogs, s.turns, s.awake = map[tables.Lane]*backlog{}, map[mail.QueueKey][]*backlog{}, map[mail.QueueKey]bool{}
+		scheduled = map[tables.Lane]mail.Time{}
+		for _, lane := range v.QueuedLanes(s.self) {
+			scheduled[lane] = 0 // scan the whole lane
 		}
 	}
-	for key, at := range scheduled {
-		if s.backlogs[key] == nil {
-			s.backlogs[key] = &backlog{scanFrom: never}
+
+	for lane, at := range scheduled {
+		b := s.backlogs[lane]
+		if b == nil {
+			b = &backlog{lane: lane, scanFrom: never}
+			s.backlogs[lane], s.turns[lane.Queue] = b, append(s.turns[lane.Queue], b)
 		}
-		s.backlogs[key].scanFrom = min(s.backlogs[key].scanFrom, at)
-		s.awake[key] = true
+		b.scanFrom = min(b.scanFrom, at)
+		s.awake[lane.Queue] = true
 	}
 }
 
@@ -157,9 +162,9 @@ func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail
 // due mail that hasn't been scanned (mayBeDue), and recomputes s.wakeAt.
 func (s *Schedule) wakeDestinations(now mail.Time) {
 	s.wakeAt = never
-	for key, b := range s.backlogs {
+	for lane, b := range s.backlogs {
 		if b.mayBeDue(now) {
-			s.awake[key] = true
+			s.awake[lane.Queue] = true
 		}
 		if b.scanFrom > now {
 			s.wakeAt = min(s.wakeAt, b.scanFrom)
@@ -186,25 +191,19 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 		return
 	}
 
-	b := s.backlogs[to.Key]
+	ready := s.readyLanes(q, to.Key)
 	destinationParked := false
-	if b.mayBeDue(q.now) {
+	if len(ready) > 0 {
 		slots := q.Capacity(to)
 		destinationParked = slots == deliver.Parked
-		// Parked is negative, so a parked destination gets no jobs. collectJobs
-		// still prunes its wait lists.
-		q.collectJobs(b, to, min(len(q.jobs)+slots, q.Jobs))
+		// Parked is negative, so a parked destination gets no jobs.
+		s.serveLanes(q, ready, to, min(len(q.jobs)+slots, q.Jobs))
 	}
 
-	if b.scanFrom > q.now {
-		s.wakeAt = min(s.wakeAt, b.scanFrom)
-	}
-	if destinationParked || !b.mayBeDue(q.now) {
+	if destinationParked || !slices.ContainsFunc(ready, func(b *backlog) bool { return b.mayBeDue(q.now) }) {
 		delete(s.awake, to.Key)
 	}
-	if b.scanFrom == never && len(b.waitLists) == 0 {
-		delete(s.backlogs, to.Key)
-	}
+	s.pruneLanes(to.Key, q.now)
 }
 
 // IsPaused reports whether d's mail has to wait for an activation, because the
@@ -250,7 +249,7 @@ func (s *Schedule) IsStillDue(j *deliver.Job, now mail.Time) bool {
 	defer v.Close()
 
 	key := j.Destination.Key
-	if to, _ := ResolveDestination(v, key); to != j.Destination || v.Settings().IsSuspended(key) {
+	if to, _ := ResolveDestination(v, key); to != j.Destination || v.Settings().Holds(laneOf(j)) {
 		return false
 	}
 	if d, ok := v.SharedDatabase(key.Database()); ok && (d.SwitchoverDeadline > now || IsPaused(v, &d, s.isReverted)) {
@@ -309,8 +308,9 @@ type dueQuery struct {
 	asOf         uint64          // v's log index; read along with retry
 	msg          *tables.Message // last message decoded, cached because it may have many destinations
 	jobs         []deliver.Job
-	misrouted    []mail.ID // messages that must be rerouted before delivery
-	busyMessages int       // messages that this query put on a wait list instead of adding a job
+	added        map[mail.ID]bool // messages with a job for the current destination
+	misrouted    []mail.ID        // messages that must be rerouted before delivery
+	busyMessages int              // messages that this query put on a wait list instead of adding a job
 }
 
 // tryAddJob adds a job for a due message, omitting recipients whose mailboxes
@@ -360,7 +360,7 @@ func (q *dueQuery) tryAddJob(id mail.ID, to deliver.Destination, list string) (w
 		}
 	}
 
-	q.jobs = append(q.jobs, j)
+	q.jobs, q.added[id] = append(q.jobs, j), true
 	return nil
 }
 
@@ -415,8 +415,10 @@ func (q *Queue) NextHop(addr directory.Addr) directory.NextHop {
 
 // CountDelivering returns the number of members that may be delivering mail,
 // always including this one.
-func (q *Queue) CountDelivering() int {
-	return tables.Count(q.State.Settings().Members, func(m tables.Member) bool {
-		return m.ID == q.Self || m.Up && !m.Witness && m.DrainedAt == 0 && !m.IsRetired()
+func (q *Queue) CountDelivering() int { return countDelivering(q.State.Settings(), q.Self) }
+
+func countDelivering(s *tables.Settings, self mail.MemberID) int {
+	return tables.Count(s.Members, func(m tables.Member) bool {
+		return m.ID == self || m.Up && !m.Witness && m.DrainedAt == 0 && !m.IsRetired()
 	})
 }

@@ -166,7 +166,7 @@ func UnusableDestinations(
 		if d.Failures > 0 && (since == 0 || d.FailingSince < since) {
 			since = d.FailingSince
 		}
-		if since == 0 {
+		if since == 0 || d.Addr.IsWebhook() { // the status finds stuck events in the queue
 			continue
 		}
 		isCombined := isMXDomain(d) && !named()[directory.HopOf(d.Key)]

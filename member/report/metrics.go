@@ -4,6 +4,7 @@ import (
 	"mailraft/cluster/repair"
 	"mailraft/cluster/replica"
 	"mailraft/deliver"
+	"mailraft/internal/mail"
 	"mailraft/internal/metric"
 	"mailraft/member/queue"
 	"mailraft/smtpd/milter"
@@ -43,6 +44,16 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 	w.Counter("withdrawals_late_total",
 		"Submissions that were accepted despite a 4xx reply and may be duplicated.",
 		float64(late))
+}
+
+// WriteApplicationMetrics writes the delivery results of the declared applications.
+func WriteApplicationMetrics(w metric.Writer, applications map[string]deliver.ApplicationCounts) {
+	for name, c := range applications {
+		for result := mail.Delivered; result <= mail.Expired; result++ {
+			w.Counter("application_recipients_total", "Per-recipient delivery attempts for a declared application, by result.",
+				float64(c.Results[result]), "application", name, "result", result.String())
+		}
+	}
 }
 
 // WriteContentMetrics writes the metrics for message content: its storage in

@@ -87,6 +87,11 @@ func validate(content []byte) error {
 			return fmt.Errorf("next hop %s: %w", x.Address, err)
 		}
 	}
+	for _, x := range doc.Applications {
+		if _, err := x.Normalize(); err != nil {
+			return fmt.Errorf("application %s: %w", x.Name, err)
+		}
+	}
 	for _, x := range doc.Databases {
 		d := tables.Database{Name: x.Name, TestMailbox: *cmp.Or(x.TestMailbox, new("")), Copies: x.Copies}
 		if err := failover.ValidateDatabase(d); err != nil {

@@ -104,14 +104,15 @@ func (k *recordBody) toRecord(subjects bool) (tracking.Record, error) {
 // prefixes followed by a value, such as "s:anna@example.org" for a sender or
 // "o:delivered" for an outcome. A subject has one term per word.
 const (
-	termSender    = "s:"
-	termRecipient = "r:"
-	termClient    = "c:"
-	termUser      = "u:"
-	termMessageID = "m:"
-	termSubject   = "w:"
-	termOutcome   = "o:"
-	termOrigin    = "g:" // for a message delivered again by a resubmit request, the original's ID
+	termSender      = "s:"
+	termRecipient   = "r:"
+	termClient      = "c:"
+	termUser        = "u:"
+	termApplication = "a:"
+	termMessageID   = "m:"
+	termSubject     = "w:"
+	termOutcome     = "o:"
+	termOrigin      = "g:" // for a message delivered again by a resubmit request, the original's ID
 )
 
 // termAnyOutcome marks a record whose outcome terms may be out of date, because
@@ -144,6 +145,9 @@ func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 	terms = append(terms, termClient+m.Trace.ClientAddress())
 	if m.Trace.User != "" {
 		terms = append(terms, termUser+strings.ToLower(m.Trace.User))
+	}
+	if m.Trace.Application != "" {
+		terms = append(terms, termApplication+m.Trace.Application)
 	}
 	if m.Fields.MessageID != "" {
 		terms = append(terms, termMessageID+m.Fields.MessageID)

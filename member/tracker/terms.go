@@ -35,6 +35,9 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 	addName(f.Sender, []string{termSender})
 	addName(f.Recipient, []string{termRecipient})
 	addName(f.User, []string{termUser})
+	if f.Application != "" {
+		lists = append(lists, []string{termApplication + f.Application})
+	}
 	// Client addresses are indexed as they appear in a Received field, where an
 	// IPv6 address has the prefix "IPv6:".
 	addName(f.Client, nil /* prefixes */, termClient+f.Client, termClient+"IPv6:"+strings.ToLower(f.Client))

@@ -30,6 +30,13 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 			float64(s.Auth[result]), "result", result)
 	}
 
+	for name, n := range s.ReceivedBy {
+		w.Counter("application_received_messages_total", "Messages accepted from a declared application.", float64(n), "application", name)
+	}
+	for name, n := range s.RejectedBy {
+		w.Counter("application_rejects_total", "SMTP error replies to a declared application.", float64(n), "application", name)
+	}
+
 	for _, cert := range certificates.Validities() {
 		w.Gauge("smtp_certificate_expiry_seconds", "Time until the SMTP certificate expires, by file.",
 			time.Until(cert.Until).Seconds(), "file", cert.File)

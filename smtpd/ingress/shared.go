@@ -53,15 +53,24 @@ func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[stri
 		for _, p := range l.relay {
 			lists["relay-networks"] = append(lists["relay-networks"], p.String())
 		}
-		lists["relay-clients"] = append(lists["relay-clients"], l.RelayClients...)
 		if l.RewriteSender != "" {
 			lists["rewrite-sender"] = append(lists["rewrite-sender"], l.RewriteSender)
 		}
 	}
+
+	lists["relay-clients"] = c.RelayClientNames()
 
 	for key := range lists {
 		slices.Sort(lists[key])
 		lists[key] = slices.Compact(lists[key])
 	}
 	return values, lists
+}
+
+// RelayClientNames returns the relay-clients of all listeners.
+func (c *Config) RelayClientNames() (names []string) {
+	for i := range c.listeners {
+		names = append(names, c.listeners[i].RelayClients...)
+	}
+	return names
 }

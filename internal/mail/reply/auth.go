@@ -69,16 +69,20 @@ var (
 	// in, or Dovecot no longer accepts the password.
 	AuthOutdated = define(MailFrom, 421, "4.7.0", "Reauthentication required, closing connection")
 
-	// SenderDenied is sent when `sender-login-check` is enabled on the listener and
-	// the user isn't allowed to send from this address.
+	// SenderDenied is sent when the address isn't among the senders of the client's
+	// application or, with `sender-login-check`, of its login.
 	SenderDenied = define(MailFrom, 553, "5.7.1", "You may not send as this address")
 
-	// AuthorDenied is sent when `sender-login-check` is enabled on the listener, and
+	// BounceDenied is sent when an application has a list of recipients but none of
+	// senders, and a bounce would go to someone who isn't on the list.
+	BounceDenied = define(MailFrom, 553, "5.7.1", "Application %s must use one of its allowed senders or recipients as the sender")
+
+	// AuthorDenied is sent when the client's senders are restricted, and
 	// the header has [an address of yours that the user may not
 	// use](configuration.md#sender-restrictions).
 	AuthorDenied = define(Message, 550, "5.7.1", "You may not use %s in the %s header")
 
-	// AuthorTooLong is sent when `sender-login-check` is enabled on the listener, and
+	// AuthorTooLong is sent when the client's senders are restricted, and
 	// `From` or a similar header exceeds 32 KiB.
 	AuthorTooLong = define(Message, 550, "5.7.1", "The %s header is too long to check")
 )

@@ -101,6 +101,10 @@ var (
 	// configured.
 	NoRoute = define(RcptTo, 451, "4.4.4", "No route to %s: no default route configured")
 
+	// RecipientDenied is sent when the client's application has a list of
+	// recipients, and the address isn't on it.
+	RecipientDenied = define(RcptTo, 550, "5.7.1", "Application %s may not send to this address")
+
 	// NoMailbox is sent when the address doesn't exist in a local domain, or a
 	// verified domain's mailbox server rejects it.
 	NoMailbox = define(RcptTo, 550, "5.1.1", "No such mailbox")

@@ -1,0 +1,130 @@
+package queue
+
+import (
+	"math"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/limit"
+	"mailraft/internal/mail"
+)
+
+const (
+	// maxBrakeTime is the longest that we wait before checking a stopped lane again,
+	// since its application may be resumed or get a higher rate.
+	maxBrakeTime = time.Second
+	// burstPeriod is how much of its rate an application can save up. It's only
+	// meant to make up for late timers, so that deliveries are spaced evenly.
+	burstPeriod = 100 * time.Millisecond
+)
+
+// brakes stop the lanes of applications that are suspended or have reached their
+// rate. A destination whose lanes are all stopped sleeps until the next release,
+// because one newsletter may have thousands of them.
+//
+// As with a smart host's rate, each member takes an equal share, and uses its own
+// clock because cluster time is too coarse.
+type brakes struct {
+	limiters  map[string]*rate.Limiter // by application
+	reserved  map[string]int           // by application, the current query's jobs, which haven't been charged yet
+	now       time.Time                // start of the current query
+	releaseAt time.Time                // when a stopped lane may be able to go; zero if there are none
+}
+
+// beginQuery reports whether a stopped lane may be able to go again.
+func (b *brakes) beginQuery(now time.Time) (isReleased bool) {
+	if b.limiters == nil {
+		b.limiters, b.reserved = map[string]*rate.Limiter{}, map[string]int{}
+	}
+	b.now = now
+	clear(b.reserved)
+
+	isReleased = !b.releaseAt.IsZero() && !now.Before(b.releaseAt)
+	if isReleased {
+		b.releaseAt = time.Time{}
+	}
+	return isReleased
+}
+
+// nextRelease returns b.releaseAt in cluster time, which is currently now.
+func (b *brakes) nextRelease(now mail.Time) mail.Time {
+	if b.releaseAt.IsZero() {
+		return never
+	}
+	return now.Add(b.releaseAt.Sub(b.now) + time.Millisecond) // rounded up
+}
+
+// allowance returns how many more jobs the current query may take from lane. If
+// there are none, it schedules a release.
+func (b *brakes) allowance(v *tables.View, self mail.MemberID, lane tables.Lane) int {
+	if v.Settings().HoldsApplication(lane.Application) {
+		b.releaseIn(maxBrakeTime)
+		return 0
+	}
+	if lane.Queue.Kind() != mail.QueueRelay {
+		return math.MaxInt
+	}
+	limiter := b.updateLimiter(v, self, lane.Application)
+	if limiter == nil {
+		return math.MaxInt
+	}
+
+	tokens := limiter.TokensAt(b.now) - float64(b.reserved[lane.Application])
+	if tokens < 1 {
+		seconds := min((1-tokens)/float64(limiter.Limit()), maxBrakeTime.Seconds())
+		b.releaseIn(time.Duration(seconds * float64(time.Second)))
+	}
+	return max(0, int(tokens))
+}
+
+// updateLimiter returns the limiter for this member's share of an application's
+// current rate, or nil if it has none.
+func (b *brakes) updateLimiter(v *tables.View, self mail.MemberID, application string) *rate.Limiter {
+	policy, _ := v.Application(application)
+	if policy.Rate == "" {
+		delete(b.limiters, application)
+		return nil
+	}
+	total, err := limit.ParseRate(policy.Rate)
+	if err != nil || total.IsZero() { // the admin API refuses these
+		return nil
+	}
+
+	perSecond := float64(total.Count) / total.Per.Seconds() / float64(countDelivering(v.Settings(), self))
+	if l := b.limiters[application]; l == nil || l.Limit() != rate.Limit(perSecond) {
+		b.limiters[application] = rate.NewLimiter(rate.Limit(perSecond), 1+int(perSecond*burstPeriod.Seconds()))
+	}
+	return b.limiters[application]
+}
+
+func (b *brakes) releaseIn(wait time.Duration) {
+	if at := b.now.Add(wait); b.releaseAt.IsZero() || at.Before(b.releaseAt) {
+		b.releaseAt = at
+	}
+}
+
+// limiterFor returns the limiter that applies to lane, or nil.
+func (b *brakes) limiterFor(lane tables.Lane) *rate.Limiter {
+	if lane.Queue.Kind() != mail.QueueRelay {
+		return nil
+	}
+	return b.limiters[lane.Application]
+}
+
+// reserve counts n of the current query's jobs against lane's allowance.
+func (b *brakes) reserve(lane tables.Lane, n int) {
+	if b.limiterFor(lane) != nil {
+		b.reserved[lane.Application] += n
+	}
+}
+
+// charge counts a job that has started, and reports whether its lane has a rate.
+func (b *brakes) charge(lane tables.Lane) bool {
+	limiter := b.limiterFor(lane)
+	if limiter != nil {
+		limiter.ReserveN(b.now, 1)
+	}
+	return limiter != nil
+}
