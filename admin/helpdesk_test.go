@@ -163,6 +163,10 @@ func TestHelpdeskResubmitAllowsOnlyListedFields(t *testing.T) {
 		"bounced":              {value: `true`},
 		"unrestored":           {value: `"1"`},
 		"rate":                 {value: `1`},
+		"relayed":              {value: `true`},
+		"next_hop":             {value: `"mx:"`},
+		"application":          {value: `"shop"`},
+		"confirm":              {value: `"test"`},
 	}
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.CreateResubmitRequest]()) {
 		if f.Anonymous {

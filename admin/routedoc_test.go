@@ -85,6 +85,11 @@ var routeDocs = map[string]routeDoc{
 		query:   withLimit(),
 	},
 	"GET /v1/next-hops/{name}": {summary: "Show a next hop"},
+	"GET /v1/applications": {
+		summary: "List the declared applications",
+		query:   withLimit(),
+	},
+	"GET /v1/applications/{name}": {summary: "Show an application"},
 	"GET /v1/resolve": {
 		summary: "Resolve addresses to their destinations",
 		query:   withLimit("address"),

@@ -107,7 +107,7 @@ func TestRequestWarnsAboutUnmatchedRecipientsAndRelayedMail(t *testing.T) {
 		t.Errorf("with two typos: %s", got)
 	}
 	for _, order := range []api.CreateResubmitRequest{{IDs: []mail.ID{relayed}}, {Recipients: []string{"zoe@far.test"}}} {
-		if got := warnings(order); !strings.Contains(got, "relayed to another mail system and cannot be resubmitted") {
+		if got := warnings(order); !strings.Contains(got, "can resubmit it with --relayed") {
 			t.Errorf("%+v: %s", order, got)
 		}
 	}

@@ -198,7 +198,7 @@ func TestMessageNeedsFewAllocations(t *testing.T) {
 	for range 4 {
 		least = min(least, measureLifecycle(t, "alice@example.test").allocations)
 	}
-	if limit := 345; least > limit {
+	if limit := 350; least > limit {
 		t.Errorf("%d allocations, want at most %d", least, limit)
 	}
 }

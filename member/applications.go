@@ -57,7 +57,8 @@ func (m *Member) missingSectionNotices() (notices []mail.MemberProblem) {
 		return nil
 	}
 	add := func(kind, subject, format string, args ...any) {
-		p := mail.Problemf(kind, subject, format, args...).WithFixes(mail.Fix{Label: "Add it, then reload " + m.cfg.Name, Task: mail.TaskReload})
+		fix := mail.Fix{Label: "Add it, then reload " + m.cfg.Name, Task: mail.TaskReload}
+		p := mail.Problemf(kind, subject, format, args...).WithFixes(fix)
 		if !slices.ContainsFunc(notices, func(x mail.MemberProblem) bool { return x.Kind == kind && x.Subject == subject }) {
 			notices = append(notices, p)
 		}
@@ -67,13 +68,15 @@ func (m *Member) missingSectionNotices() (notices []mail.MemberProblem) {
 	defer v.Close()
 	for _, a := range v.Applications() {
 		if _, ok := m.cfg.Deliver.Webhooks[a.Webhook]; a.Webhook != "" && !ok {
-			add("missing-webhook", a.Webhook, "cannot post the events of %s: [deliver.webhook.%s] is missing from the configuration", a.Name, a.Webhook)
+			add("missing-webhook", a.Webhook,
+				"cannot post the events of %s: [deliver.webhook.%s] is missing from the configuration", a.Name, a.Webhook)
 		}
 	}
 	for hop := range v.NextHops() {
 		for _, domain := range hop.DKIM {
 			if key := directory.DomainKey(domain); !m.cfg.Deliver.HasSigningKey(key) && isInUse(v, hop) {
-				add("missing-dkim-key", key, "cannot sign mail for %s, which has to wait: its [[deliver.dkim]] is missing from the configuration", key)
+				add("missing-dkim-key", key,
+					"cannot sign mail for %s, which has to wait: its [[deliver.dkim]] is missing from the configuration", key)
 			}
 		}
 	}

@@ -129,8 +129,10 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 
 	cl := clientOf(c)
 	if cl != nil {
-		s.stats.countForApplication(s.stats.RejectedBy, cl)
 		s.reportRejection(cl, stage, c.Command(), line)
+	}
+	if cl != nil && cl.application.Name != "" {
+		s.stats.countRejectedApplication(cl.application.Name)
 	}
 
 	// Excess recipients count toward neither Limits.MaxErrors nor

@@ -136,8 +136,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, fmt.Errorf("commit message: %w", err)
 	}
 
-	s.srv.stats.countReceived(m.Size())
-	s.srv.stats.countForApplication(s.srv.stats.ReceivedBy, s.client)
+	s.srv.stats.countReceived(m.Size(), s.client.application.Name)
 	s.logReceived(id, submission, "size", m.Size(),
 		"took_ms", time.Since(receiveStart).Milliseconds(), "commit_ms", time.Since(commitStart).Milliseconds())
 	return reply.Queued.Reply(id), nil

@@ -102,13 +102,17 @@ func (s *stats) countCommit(took time.Duration) {
 	}
 }
 
-// countReceived records an accepted message of size bytes.
-func (s *stats) countReceived(size int64) {
+// countReceived records an accepted message of size bytes. application is empty
+// unless it's declared.
+func (s *stats) countReceived(size int64, application string) {
 	s.acceptRate.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.Received++
 	s.Bytes += size
+	if application != "" {
+		s.ReceivedBy[application]++
+	}
 }
 
 func (s *stats) countRejection(stage string, code int) {
@@ -117,14 +121,10 @@ func (s *stats) countRejection(stage string, code int) {
 	s.Rejections[Rejection{Stage: stage, Code: code}]++
 }
 
-// countForApplication adds one to the client's declared application, if it has one.
-// counts must be a field of s.Counts.
-func (s *stats) countForApplication(counts map[string]int64, cl *client) {
-	if name := cl.application.Name; name != "" {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		counts[name]++
-	}
+func (s *stats) countRejectedApplication(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.RejectedBy[name]++
 }
 
 func (s *stats) countLimit(name string) {

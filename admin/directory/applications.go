@@ -91,8 +91,10 @@ func (d *draft) checkNetworks(written []api.Application, planned map[string]api.
 
 	for _, x := range written {
 		for _, network := range x.Networks {
-			if others := slices.DeleteFunc(slices.Clone(owners[network]), func(name string) bool { return name == x.Name }); len(others) > 0 {
-				d.failInvalid(ops.Application, x.Name, fmt.Sprintf("networks: %s also belongs to application %s", network, slices.Min(others)))
+			others := slices.DeleteFunc(slices.Clone(owners[network]), func(name string) bool { return name == x.Name })
+			if len(others) > 0 {
+				problem := fmt.Sprintf("networks: %s also belongs to application %s", network, slices.Min(others))
+				d.failInvalid(ops.Application, x.Name, problem)
 			}
 		}
 	}

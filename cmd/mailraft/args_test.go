@@ -14,13 +14,14 @@ import (
 // clearableFlags lists the only flags that accept an empty value, keyed by
 // command prefix.
 var clearableFlags = map[string][]string{
-	"":                   {"reason", "confirm"},
-	"database":           {"imap", "site", "test-mailbox"},
-	"directory domain":   {"database", "delimiters"},
-	"directory mailbox":  {"database"},
-	"directory next-hop": {"ca", "tls-name", "credential", "helo-name", "rate", "fallback"},
-	"dovecot setup":      {"listen"},
-	"resubmit add":       {"correlation-id"},
+	"":                      {"reason", "confirm"},
+	"database":              {"imap", "site", "test-mailbox"},
+	"directory application": {"rate", "webhook"},
+	"directory domain":      {"database", "delimiters"},
+	"directory mailbox":     {"database"},
+	"directory next-hop":    {"ca", "tls-name", "credential", "helo-name", "rate", "fallback"},
+	"dovecot setup":         {"listen"},
+	"resubmit add":          {"correlation-id"},
 }
 
 func mayBeEmpty(command, flag string) bool {
@@ -73,10 +74,11 @@ func checkFlagValues(t *testing.T, command string, flag cli.Flag) {
 	}
 
 	_, isList := flag.(*cli.StringSliceFlag)
-	expect(!isList, name, "1", alias+"=2")
+	_, isClearableList := flag.(clearableList) // setListFromFlag checks its empty values
+	expect(!isList && !isClearableList, name, "1", alias+"=2")
 	expect(false, name, "1", name, "1")
 
-	needsText := !mayBeEmpty(command, names[0])
+	needsText := !mayBeEmpty(command, names[0]) && !isClearableList
 	expect(needsText, name, "")
 	expect(needsText, alias, " ")
 	expect(needsText, name+"=")

@@ -28,7 +28,8 @@ func queueCommand() *cli.Command {
 				"Errors that differ only in addresses, times, numbers or IDs are grouped together.\n"+
 				example("mailraft queue list --by error"),
 			anyArguments, listQueues, filterFlags(by, ages)...),
-		queueChange(ops.Suspend, "suspend delivery to destinations or from applications; new mail is still accepted and does not expire while suspended"),
+		queueChange(ops.Suspend,
+			"suspend delivery to destinations or from applications; new mail is still accepted and does not expire while suspended"),
 		queueChange(ops.Resume, "resume delivery to suspended destinations or from suspended applications\n"+
 			"--all undoes \"queue suspend --all\". Queues that were suspended by name stay suspended."),
 		queueChange(ops.Retry, "retry queued messages now, even if their server was down"),

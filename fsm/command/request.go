@@ -39,7 +39,7 @@ type RequestAdd struct {
 	Unrestored uint64 `cbor:"18,keyasint,omitempty"`
 
 	// Relay selects relayed mail. It only needs Start, IDs or MessageID besides.
-	Relay tables.RelayFilter `cbor:"19,keyasint,omitzero" format:"2"`
+	Relay tables.RelayFilter `cbor:"19,keyasint,omitempty" format:"2"`
 }
 
 // Advance processes the next batch of a resubmit request. The leader proposes

@@ -151,7 +151,7 @@ func TestDKIMKeyForDSNs(t *testing.T) {
 		{"the domain above", "mx1.example.org", []string{"example.org"}, "example.org"},
 		{"the closest domain", "MX1.eu.example.org", []string{"example.org", "eu.example.org", "example.net"}, "eu.example.org"},
 		{"the hostname", "mx1.example.org", []string{"MX1.example.org", "example.org"}, "mx1.example.org"},
-		{"only a similar name", "mx1.example.org", []string{"ample.org", "a.mx1.example.org"}, "no key for hostname mx1.example.org"},
+		{"only a similar name", "mx1.example.org", []string{"ample.org", "a.mx1.example.org"}, ""},
 		{"no domain", "mx1.example.org", []string{""}, "requires domain, selector and key-file"},
 		{"two keys for a domain", "mx1.example.org", []string{"example.org", "EXAMPLE.org"}, "two keys for example.org"},
 	} {
@@ -168,6 +168,10 @@ func TestDKIMKeyForDSNs(t *testing.T) {
 		}
 		if err != nil && strings.Contains(err.Error(), tt.want) {
 			got = tt.want
+		}
+		isWarned := strings.Contains(strings.Join(c.Warnings(), ""), "no key covers the hostname")
+		if err == nil && isWarned != (got == "" && len(tt.domains) > 0) {
+			t.Errorf("%s: got the warnings %q", tt.name, c.Warnings())
 		}
 		if got != tt.want || (err != nil) != strings.Contains(tt.want, " ") {
 			t.Errorf("%s: got the key of %q, %v, want %q", tt.name, got, err, tt.want)
