@@ -29,30 +29,49 @@ var _ UserLister = (*users.File)(nil)
 var authorFields = []string{"From", "Sender", "Resent-From", "Resent-Sender"}
 
 // isRestricted reports whether the client's sender addresses are checked.
-func (cl *client) isRestricted() bool {
-	return len(cl.application.Senders) > 0 || cl.user != nil && cl.listener.SenderCheck
+func (cl *client) isRestricted() bool { return len(cl.application.Senders) > 0 || cl.hasLoginGrants() }
+
+// hasLoginGrants reports whether the users file limits the client's senders. An
+// application's list replaces that for its own login, but its network mustn't give
+// more rights to someone else's.
+func (cl *client) hasLoginGrants() bool {
+	isReplaced := len(cl.application.Senders) > 0 && cl.application.Name == directory.ApplicationKey(cl.userName())
+	return cl.user != nil && cl.listener.SenderCheck && !isReplaced
 }
 
 // maySendAs reports whether the client may use a as its own address.
 func (s *Server) maySendAs(cl *client, a mail.Address) bool {
-	return !cl.isRestricted() || s.isGrantedTo(cl, a) || len(cl.application.Senders) == 0 && slices.Contains(cl.user.Senders, "*")
+	if senders := cl.application.Senders; len(senders) > 0 && !s.isListed(senders, a) {
+		return false
+	}
+	return !cl.hasLoginGrants() || slices.Contains(cl.user.Senders, "*") || s.isGrantedToUser(*cl.user, a)
 }
 
-// isGrantedTo reports whether an administrator has given a, or its domain, to a
-// restricted client.
+// isGrantedTo reports whether an administrator has given a, or its domain, to the client.
 func (s *Server) isGrantedTo(cl *client, a mail.Address) bool {
-	// Only the directory knows a user's aliases, and whether sales+eu@ is a
-	// subaddress or someone else's mailbox.
-	base := withoutDetail(a)
-	if senders := cl.application.Senders; len(senders) > 0 {
-		return directory.Matches(senders, a.String()) || directory.Matches(senders, base.String()) && s.cfg.IsOwnAddress(base, a)
+	if len(cl.application.Senders) > 0 {
+		return s.maySendAs(cl, a)
 	}
+	return cl.hasLoginGrants() && s.isGrantedToUser(*cl.user, a)
+}
 
-	grants := s.grantsOf(*cl.user)
+// isListed reports whether an application's senders include a. A detail mustn't
+// hide a source route, which would take a bounce to someone else.
+func (s *Server) isListed(senders []string, a mail.Address) bool {
+	base := withoutDetail(a)
+	return directory.Matches(senders, a.String()) ||
+		!directory.HasSourceRoute(a) && directory.Matches(senders, base.String()) && s.cfg.IsOwnAddress(base, a)
+}
+
+// isGrantedToUser reports whether a is u's own address, or one of its grants. Only the
+// directory knows u's aliases, and whether sales+eu@ is a subaddress or someone
+// else's mailbox.
+func (s *Server) isGrantedToUser(u users.User, a mail.Address) bool {
+	grants, base := s.grantsOf(u), withoutDetail(a)
 	if isGranted(grants, a) {
 		return true
 	}
-	own, err := mail.ParseAddress(s.addressOf(*cl.user))
+	own, err := mail.ParseAddress(s.addressOf(u))
 	return err == nil && s.cfg.IsOwnAddress(own, a) || isGranted(grants, base) && s.cfg.IsOwnAddress(base, a)
 }
 
@@ -71,7 +90,7 @@ func (s *session) grantedAuthorDomain(h *headerParser, e headerEdit) string {
 		return ""
 	}
 	a := authors[0]
-	if directory.Key(a) == directory.AddressKey(shared) || s.client.isRestricted() && s.srv.isGrantedTo(s.client, a) {
+	if directory.Key(a) == directory.AddressKey(shared) || s.srv.isGrantedTo(s.client, a) {
 		return directory.DomainKey(a.Domain)
 	}
 	return ""

@@ -153,8 +153,11 @@ func Matches(patterns []string, address string) bool {
 	if err != nil {
 		return false
 	}
-	return slices.Contains(patterns, Key(a)) || !strings.ContainsAny(a.Local, "%!@") && slices.Contains(patterns, "@"+DomainKey(a.Domain))
+	return slices.Contains(patterns, Key(a)) || !HasSourceRoute(a) && slices.Contains(patterns, "@"+DomainKey(a.Domain))
 }
+
+// HasSourceRoute reports whether a server might forward a's mail to an address in its local part.
+func HasSourceRoute(a mail.Address) bool { return strings.ContainsAny(a.Local, "%!@") }
 
 // IdentifyApplication returns an SMTP client's application: the one that its login
 // names, or else the one with the longest network that contains ip. It returns the
