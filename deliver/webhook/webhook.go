@@ -35,6 +35,10 @@ const (
 	maxIdleConns = 20               // per endpoint; the deliverer's limit for a destination
 )
 
+// unavailable lists the statuses that pause all of a webhook's events. A 500 doesn't,
+// because a bug in the handler may only affect one kind of event.
+var unavailable = []int{http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout}
+
 // Endpoint is where a webhook's events are posted.
 type Endpoint struct {
 	URL     string
@@ -84,7 +88,7 @@ func (t *Transport) post(ctx context.Context, a *deliver.Attempt) deliver.Recipi
 	result := deliver.RecipientResult{
 		Reply:  *mail.Replyf(451, "4.3.0", "the webhook returned HTTP status %d", status),
 		Remote: a.Destination.Addr.String(),
-		Down:   status == http.StatusTooManyRequests || status >= http.StatusInternalServerError,
+		Down:   slices.Contains(unavailable, status),
 	}
 	if status/100 == 2 {
 		result.Reply.Code, result.Reply.Enhanced = 250, "2.0.0"
