@@ -35,6 +35,8 @@ func Purge(t *tables.Tx, c command.Purge) (res command.Result) {
 				// existing range that ended by HeldSince is replaced, since its
 				// mail would have expired anyway.
 				t.RecordPurged(r.Database, r.Done, HeldSince(t.Tables, r.Database, t.Now()))
+			} else if r.MayResend {
+				t.RecordPurged(tables.AllNextHops, r.Done, HeldSince(t.Tables, AllDatabases, t.Now()))
 			}
 		}
 
@@ -60,6 +62,8 @@ func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (
 		return "a DSN to its sender is still pending", true
 	case t.IsKeptForSender(m):
 		return "it has failed, and its sender may not have been told", true
+	case recordsResend(t, m):
+		return "it shows that its original has been resent; purge that first", true
 	case slices.ContainsFunc(m.Recipients, isFailedResubmission) && !isDismissed(t, m.Request):
 		return "it is missing from a mailbox because resubmission failed", true
 	}
@@ -82,7 +86,11 @@ func isDismissed(t tables.Tables, request uint64) bool {
 // purgedGaps returns the parts of r's interval from which mail was purged. It
 // ignores the time before heldSince, since that mail would have expired anyway.
 func purgedGaps(t tables.Tables, r tables.Request, heldSince mail.Time) (gaps []tables.RequestGap) {
-	for g := range t.Purged(r.Database) {
+	source := r.Database
+	if r.Relay.Relayed {
+		source = tables.AllNextHops
+	}
+	for g := range t.Purged(source) {
 		g.Start = max(g.Start, r.Start, heldSince)
 		g.End = min(g.End, r.End)
 		if g.Start < g.End {

@@ -345,6 +345,9 @@ func computeGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []table
 	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	start := max(r.Start, t.Settings().Boundary.Created)
 	end := min(heldSince, r.End)
+	if u := t.Settings().Boundary.Unreturned; u != nil && r.Relay.Relayed && r.Bounced {
+		end = min(end, u.From) // such mail outlasts the hold time
+	}
 	if r.Start != 0 && start < end {
 		gaps = append(gaps, tables.RequestGap{Start: start, End: end})
 	}

@@ -67,6 +67,6 @@ func (d *decider) selectRelayed(c *choice) {
 // recordsResend reports whether m is the only record that a message which is still
 // stored has been resent. Without it, repeating the request would send a duplicate.
 func recordsResend(t tables.Tables, m *tables.Message) bool {
-	isResent := func(rc tables.Recipient) bool { return rc.State == tables.Relayed }
+	isResent := func(rc tables.Recipient) bool { return rc.MayResend && rc.State == tables.Relayed }
 	return m.Request != 0 && slices.ContainsFunc(m.Recipients, isResent) && t.Has(tables.Tab(tables.TabMessage).ID(m.Origin))
 }

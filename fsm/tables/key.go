@@ -92,6 +92,8 @@ const (
 	TabRelayed     = '1' // index: like TabSafetyNet, with an empty database, for relayed mail
 	TabRelayFailed = '2' // index: like TabRelayed, for mail that failed at its next hop
 	TabUpdates     = '3' // index: time, id: queued events that may expire, by the start of their lifetime
+
+	tabPurgedRelayed = '4' // like tabPurged, but a single row for relayed mail
 )
 
 // Keys of the single-row tables.

@@ -135,7 +135,15 @@ func (t *Tx) RecordPurged(database string, at, heldSince mail.Time) {
 	t.Put(purgedKey(database), gap)
 }
 
-func purgedKey(database string) Key { return Tab(tabPurged).Str(strings.ToLower(database)) }
+// AllNextHops takes the place of a database's name in Purged and RecordPurged, for relayed mail.
+const AllNextHops = "*"
+
+func purgedKey(database string) Key {
+	if database == AllNextHops {
+		return Tab(tabPurgedRelayed)
+	}
+	return Tab(tabPurged).Str(strings.ToLower(database))
+}
 
 // HasDeliveries reports whether any mail has been delivered to database since
 // the given time. It only sees deliveries that the Safety Net still holds.
