@@ -49,7 +49,7 @@ func (e *Engine) resubmitPressure() pressure.Pressure {
 func (e *Engine) countActiveMessages(limit int64) int64 {
 	v := e.fsm.View()
 	defer v.Close()
-	return v.CountActive(limit)
+	return v.CountActiveMail(limit)
 }
 
 // memberPressures returns the members' latest reports of their back pressure to

@@ -76,9 +76,11 @@ func (e *evaluator) evaluateWebhooks() {
 		n, queue := e.stuckEvents[name], string(directory.WebhookNamed(name).Queue())
 		key := "webhook " + name + " is not accepting events"
 		count := english.Plural(n.count, "event has", "events have")
-		e.warnWithKey(key, fmt.Sprintf("%s: %s been queued for up to %s%s", key, count, e.formatAge(n.oldest), phrase.Prefix(": ", n.reply.Text)),
+		text := fmt.Sprintf("%s: %s been queued for up to %s%s", key, count, e.formatAge(n.oldest), phrase.Prefix(": ", n.reply.Text))
+		e.warnWithKey(key, text,
 			advise("Fix the endpoint, then retry", "mailraft queue retry", queue),
-			advise("Or discard the events", "mailraft message delete --queue", queue).withEffect("The application won't learn of those failures."))
+			advise("Or discard the events", "mailraft message delete --queue", queue).
+				withEffect("The application won't learn of those failures."))
 	}
 }
 
@@ -93,12 +95,11 @@ func (e *evaluator) applicationNotes() (notes []string) {
 				"Check the name.", a.Name))
 		}
 		if e.sendsUnsigned(a.Name) {
-			notes = append(notes, fmt.Sprintf("Mail from application %s is leaving without a DKIM signature, because it wasn't granted "+
-				"its From address. To grant it, run: %s", a.Name,
-				phrase.ShellCommand("mailraft directory application set", a.Name, "--sender", "ADDRESS")))
+			notes = append(notes, describeUnsigned(a))
 		}
 		if since := e.applicationQueues[a.Name].dueSince; a.Rate != "" && since != 0 {
-			notes = append(notes, fmt.Sprintf("Mail has been waiting %s from application %s, which has a rate.", e.formatAge(since), a.Name))
+			notes = append(notes, fmt.Sprintf("Mail has been waiting %s from application %s, which has a rate.",
+				e.formatAge(since), a.Name))
 		}
 	}
 
@@ -118,6 +119,16 @@ func (e *evaluator) applicationNotes() (notes []string) {
 		notes = append(notes[:maxApplicationNotes], fmt.Sprintf("%d more notes about applications and logins are not shown.", more))
 	}
 	return notes
+}
+
+func describeUnsigned(a directory.Application) string {
+	args := []string{a.Name}
+	for _, sender := range append(slices.Clone(a.Senders), "ADDRESS") { // the flags replace the list
+		args = append(args, "--sender", sender)
+	}
+	return fmt.Sprintf("Mail from application %s is leaving without a DKIM signature, because it wasn't granted its From address. "+
+		"If that's your address, list all of its senders, including the envelope's: %s",
+		a.Name, phrase.ShellCommand("mailraft directory application set", args...))
 }
 
 // lacksLogin reports whether every member that accepts mail, and has responded, says

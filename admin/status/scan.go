@@ -272,8 +272,8 @@ func (q *queueScan) addToTotal(settings *tables.Settings, m *tables.Message, sta
 	if m.Risks.UnderReplicated {
 		q.total.UnderReplicated++
 	}
-	if q.total.Oldest == 0 || m.Accepted < q.total.Oldest {
-		q.total.Oldest = m.Accepted
+	if !m.IsEvent() { // a failure event never expires
+		q.total.Oldest = earliest(q.total.Oldest, m.Accepted)
 	}
 }
 

@@ -80,16 +80,19 @@ func (t Tables) Batches(ids []mail.ID, limit int) (batches [][]mail.ID) {
 // AllActive iterates over the active messages of all owners.
 func (t Tables) AllActive() iter.Seq[*Message] { return t.messagesWithPrefix(Tab(TabOwner)) }
 
-// CountActive returns the number of active messages in the cluster, for back
-// pressure. It stops counting at limit. Events don't count, since a dead webhook
-// mustn't make us refuse mail.
-func (t Tables) CountActive(limit int64) int64 {
+// CountActive returns the number of active messages in the cluster. It stops
+// counting at limit.
+func (t Tables) CountActive(limit int64) int64 { return t.countKeys(Tab(TabOwner), limit) }
+
+// CountActiveMail is like CountActive, but leaves out events. It's for back pressure,
+// since a dead webhook mustn't make us refuse mail.
+func (t Tables) CountActiveMail(limit int64) int64 {
 	webhooks := string(directory.WebhookNamed("").Queue())
 	events := t.countKeys(Tab(tabParked).Text(webhooks), math.MaxInt64)
 	for _, m := range t.Settings().Members {
 		events += t.countKeys(Tab(TabDue).Member(m.ID).Text(webhooks), math.MaxInt64)
 	}
-	return t.countKeys(Tab(TabOwner), min(limit, math.MaxInt64-events)+events) - events
+	return t.CountActive(min(limit, math.MaxInt64-events)+events) - events
 }
 
 // countKeys returns the number of keys with a prefix, stopping at limit.
