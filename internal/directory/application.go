@@ -90,7 +90,8 @@ func (a Application) Normalize() (Application, error) {
 		return a, fmt.Errorf("name: %q contains a space or control character", a.Name)
 	case a.WebhookSuccesses && a.Webhook == "":
 		return a, errors.New("webhook_successes: requires a webhook")
-	case len(a.Webhook) > maxNameLength || !mail.IsSafeName(a.Webhook): // don't repeat it, since it may be a secret URL
+	case len(a.Webhook) > maxNameLength || !mail.IsSafeName(a.Webhook) || strings.HasPrefix(a.Webhook, "whsec_"):
+		// Don't repeat the value, since it may be the webhook's URL or secret.
 		return a, errors.New("webhook: must be the NAME of a [deliver.webhook.NAME] section in the members' configuration")
 	}
 
