@@ -21,6 +21,9 @@ import (
 func (s *Server) identifyApplication(cl *client, mayRelay bool) {
 	cl.application = directory.IdentifyApplication(s.cfg.Applications(), cl.userName(), cl.ip)
 	cl.isTrustedApplication = mayRelay && cl.application.Name != ""
+	if cl.certName != "" { // a certificate is a login without an AUTH command
+		s.limitedLogins.recordLogin(cl)
+	}
 
 	// We couldn't know who was connecting until now.
 	if cl.isTrustedApplication && cl.usedConnectionRate {
@@ -74,7 +77,7 @@ func (l *limitedLogins) recordLogin(cl *client) {
 		l.lastLogin = map[netip.Prefix]string{}
 	}
 	if cl.isRateLimited() {
-		l.lastLogin[cl.limitKey] = cl.user.Name
+		l.lastLogin[cl.limitKey] = cl.userName()
 	}
 }
 
