@@ -132,6 +132,10 @@ func TestApplicationOfAMessage(t *testing.T) {
 }
 
 func TestApplicationPolicyAppliesHoweverItConnects(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
+
 	const ok, app, qa, customer, plain = "250", "app@example.org", "qa@example.org", "c@far.example", "Subject: x"
 	recipient, bounce := reply.RecipientDenied.Reply("anna").String(), reply.BounceDenied.Reply("anna").String()
 	sender, author := reply.SenderDenied.Reply().String(), "550 5.7.1 You may not use"
