@@ -17,7 +17,8 @@ func TestOverlappingChangeDoesNotLiftAnApplicationsRestriction(t *testing.T) {
 	direct := newClient(t, b)
 	post[api.Change](t, direct, "/v1/directory", nil, api.DirectoryRequest{Applications: []api.Application{{Name: "shop"}}})
 	version := get[api.One[api.Application]](t, direct, "/v1/applications/Shop").Version
-	restricted := api.DirectoryRequest{Applications: []api.Application{{Name: "shop", Recipients: []string{"@qa.test"}}}, IfVersion: version}
+	policy := api.Application{Name: "shop", Recipients: []string{"@qa.test"}}
+	restricted := api.DirectoryRequest{Applications: []api.Application{policy}, IfVersion: version}
 	slowed := api.DirectoryRequest{Applications: []api.Application{{Name: "SHOP", Rate: "1/1m"}}, IfVersion: version}
 
 	// The first attempt is overtaken after planning, and the second before.
@@ -104,7 +105,8 @@ func TestQueueByApplication(t *testing.T) {
 	for _, q := range get[api.List[api.Queue]](t, c, "/v1/queues").Items {
 		counts[q.Name] = q.Messages
 	}
-	if want := map[string]int{"shop": 3, "2001:db8::1": 2, "(none)": 1, "application/shop": 3, "db/DB1": 6}; !reflect.DeepEqual(counts, want) {
+	want := map[string]int{"shop": 3, "2001:db8::1": 2, "(none)": 1, "application/shop": 3, "db/DB1": 6}
+	if !reflect.DeepEqual(counts, want) {
 		t.Errorf("got %v, want %v", counts, want)
 	}
 }

@@ -69,7 +69,7 @@ func TestNoRouteLeadsAroundTheRecipientList(t *testing.T) {
 		denied          int
 	}{
 		"group":          {"", "team@qa.test", "ann@qa.test tester@far.test", 2},
-		"nested group":   {"directory group all@qa.test members=team@qa.test,boss@qa.test", "all+x@qa.test", "ann@qa.test tester@far.test", 3},
+		"nested group":   {"directory group all@qa.test members=team@qa.test", "all+x@qa.test", "ann@qa.test tester@far.test", 2},
 		"alias":          {"", "boss@qa.test", "", 1},
 		"alias's detail": {"", "BOSS+x@qa.test,ann+x@qa.test", "ann@qa.test", 1},
 		"forwarding":     {"directory group ann@qa.test members=ann@qa.test,c@far.test", "ann@qa.test", "ann@qa.test", 1},

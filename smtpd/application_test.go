@@ -163,7 +163,8 @@ func TestApplicationPolicyAppliesHoweverItConnects(t *testing.T) {
 		{[]string{app}, "", qa, "From: x@other.example", author}, // another application's
 	} {
 		declared := []directory.Application{{Name: "other", Senders: []string{"@other.example"}},
-			{Name: "anna", Networks: []string{"127.0.0.1/32"}, Recipients: []string{qa, "anna@example.org", "@qa.example"}, Senders: c.senders}}
+			{Name: "anna", Networks: []string{"127.0.0.1/32"}, Recipients: []string{qa, "anna@example.org", "@qa.example"},
+				Senders: c.senders}}
 		for _, client := range []policyClient{{login: "anna"}, {login: "anna", check: true}, {login: "gateway", check: true},
 			{certificate: "anna"}, {relay: true}, {forward: true}, {}} {
 			s := client.serve(t, Limits{}, declared...)
