@@ -32,8 +32,8 @@ func (t *Transport) prepareForRelay(d *delivery, hop directory.NextHop) bool {
 	}
 	key, err := t.SigningKey(domain)
 	switch {
-	case err != nil && a.AlertSender.Address != "":
-		return true // it may be the alert about the missing key
+	case err != nil && (a.IsDSN || a.AlertSender.Address != ""):
+		return true // it may be the only notice of a failure, or the alert about the missing key
 	case err != nil:
 		postponed := deliver.RecipientResult{Reply: *mail.Replyf(451, "4.3.5", "cannot sign the message: %v", err), Postponed: true}
 		d.results = slices.Repeat([]deliver.RecipientResult{postponed}, len(d.results))
@@ -59,9 +59,15 @@ func editContent(a *deliver.Attempt, hop directory.NextHop) (_ *deliver.Attempt,
 		}
 	}
 	if overlay := hop.Overlay(); overlay != nil {
+		// The changes may invalidate the signature that our own DSN was stored with.
+		author := a.Trace.AuthorDomain
+		if host := directory.DomainKey(a.Trace.By); a.IsDSN && a.ReversePath == "" && directory.SigningDomain(hop.DKIM, host) != "" {
+			author, overlay.Omit = host, append(overlay.Omit, "DKIM-Signature")
+		}
 		if a, err = withContent(a, overlay.Apply); err != nil {
 			return nil, err
 		}
+		a.Trace.AuthorDomain = author
 	}
 
 	// An MX host that folded the lines itself would invalidate our signature.

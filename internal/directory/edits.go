@@ -36,9 +36,10 @@ func (h NextHop) Overlay() *mail.Overlay {
 	return o
 }
 
-// Removes reports whether h removes the header fields with the given name.
+// Removes reports whether h removes or replaces the header fields with the given name.
 func (h NextHop) Removes(name string) bool {
-	return slices.ContainsFunc(h.RemoveHeaders, func(removed string) bool { return strings.EqualFold(removed, name) })
+	o := h.Overlay()
+	return o != nil && slices.ContainsFunc(o.Omit, func(removed string) bool { return strings.EqualFold(removed, name) })
 }
 
 // SigningDomain returns the key of the longest of domains that's equal to author,
