@@ -35,6 +35,8 @@ func (w Webhook) validate(name string) error {
 		return errors.New("url: must be an https:// or http:// URL")
 	case w.SecretFile == "":
 		return errors.New("secret-file: required")
+	case strings.HasPrefix(w.SecretFile, "whsec_"): // the error from opening it would be replicated
+		return errors.New("secret-file: must be the path of a file, not the secret itself")
 	}
 	return nil
 }
