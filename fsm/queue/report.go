@@ -313,8 +313,9 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 }
 
 // mayResend returns the value for r.MayResend, once r has its outcome.
+// A salvaged event has no Origin, so IsDSN doesn't cover it.
 func mayResend(t *tables.Tx, m *tables.Message, r *tables.Recipient) bool {
-	return t.Settings().Boundary.UsesFormat(2) && r.NextHop != "" && !m.IsDSN() && !r.BouncedByOperator
+	return t.Settings().Boundary.UsesFormat(2) && r.NextHop != "" && !m.IsDSN() && !m.IsEvent() && !r.BouncedByOperator
 }
 
 // maxRetryDelay caps the time until the next attempt. A recipient's expiry is
