@@ -51,6 +51,7 @@ func newWorld(t testing.TB, seed, format uint64) *world {
 		return g
 	}
 	w.must(command.KindDirectory, command.Directory{Groups: []directory.Group{group("small", 3, "small@example.test"), group("big", 1100, "small@example.test", "x@elsewhere.example")}})
+	w.routeFarDomain()
 	if seed%2 == 0 {
 		w.must(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "*", Kind: directory.Relay, NextHop: "smtp://out:25"}}})
 	}
@@ -86,6 +87,40 @@ func (w *world) members() (ids []mail.MemberID) {
 
 func (w *world) chance(n int) bool { return w.rng.IntN(n) == 0 }
 
+func (w *world) application() string { return []string{"", "shop", "shop", "news"}[w.rng.IntN(4)] }
+
+// routeFarDomain gives far.example a next hop.
+func (w *world) routeFarDomain() {
+	hop := []directory.Addr{"smtp://far:25", "smtp://out:25"}[w.rng.IntN(2)]
+	w.do(command.KindDirectory, command.Directory{Domains: []directory.Domain{{Name: "far.example", Kind: directory.Relay, NextHop: hop}}})
+}
+
+// applications changes a policy, a suspension and a route. It then relays a message,
+// reports that in an event and resubmits it, which seldom all happens by chance.
+func (w *world) applications() {
+	a := directory.Application{Name: "shop", Webhook: "shop", WebhookSuccesses: w.chance(2)}
+	if w.chance(2) {
+		a.Recipients = []string{"@far.example", "a@example.test", "small@example.test"}
+	}
+	w.do(command.KindDirectory, command.Directory{Applications: []directory.Application{a}})
+	w.do(command.KindQueue, command.QueueChange{Key: mail.QueueApplication.Key(w.application()), Suspend: w.chance(2)})
+	w.routeFarDomain()
+	w.reroute()
+
+	s, event := w.submission(), w.submission()
+	s.Envelope, s.Trace.Application = mail.Envelope{ReversePath: "s@example.org", Recipients: []string{"y@far.example"}}, "shop"
+	event.Envelope = mail.Envelope{Recipients: []string{"s@example.org"}, Webhook: "shop", IsUpdate: w.chance(2)}
+	r := mail.AttemptResult{ID: w.do(command.KindAccept, command.Accept{Submission: s}).ID}
+	if event.Envelope.IsUpdate {
+		r.Outcomes, r.StatusDSN = []mail.Outcome{{Result: mail.Relayed}}, &event
+		r.Notified = []mail.DSNEvent{{Event: mail.NotifySuccess}}
+	} else {
+		r.Outcomes, r.Bounce = []mail.Outcome{{Result: mail.Failed}}, &event
+	}
+	w.do(command.KindReport, command.Report{Member: s.Primary, Reports: []mail.AttemptResult{r}})
+	w.request(command.RequestAdd{Relay: tables.RelayFilter{Relayed: true}, Start: w.now, Bounced: r.Bounce != nil})
+}
+
 func (w *world) id() mail.ID {
 	if len(w.ids) == 0 || w.chance(50) {
 		return mail.NewID(w.now, w.rng.Uint64N(50), 0)
@@ -105,7 +140,8 @@ func (w *world) submission() mail.Submission {
 	s.Content.NotAfter = w.now.Add(time.Duration(w.rng.IntN(900)-30) * time.Second)
 	s.Envelope.Recipients = nil
 	for range min(w.rng.IntN(30), 3) {
-		s.Envelope.Recipients = append(s.Envelope.Recipients, [...]string{"a@example.test", "b@example.test", "small@example.test", "x@elsewhere.example", "no address"}[w.rng.IntN(5)])
+		to := []string{"a@example.test", "b@example.test", "small@example.test", "x@elsewhere.example", "y@far.example", "no address"}
+		s.Envelope.Recipients = append(s.Envelope.Recipients, to[w.rng.IntN(len(to))])
 	}
 	if w.big < 2 && w.chance(25) {
 		w.big++
@@ -117,7 +153,7 @@ func (w *world) submission() mail.Submission {
 	for range w.rng.IntN(len(s.Envelope.Recipients) + 2) {
 		s.Envelope.DSNParams = append(s.Envelope.DSNParams, mail.DSNParams{Notify: mail.Notify(w.rng.IntN(16)), ORCPT: "rfc822;x"})
 	}
-	s.Envelope.Relay = w.chance(2)
+	s.Envelope.Relay, s.Trace.Application = w.chance(2), w.application()
 	s.Fields.MessageID = []string{"", "<1@x>", "<2@x>"}[w.rng.IntN(3)]
 	w.subs = append(w.subs, s)
 	return s
@@ -154,6 +190,9 @@ func (w *world) report() command.Report {
 			if !w.chance(4) {
 				s.Envelope.ReversePath = ""
 			}
+			if w.chance(3) {
+				s.Envelope.Webhook = "shop"
+			}
 			one.Bounce = &s
 		}
 		if w.chance(3) {
@@ -162,6 +201,9 @@ func (w *world) report() command.Report {
 		if w.chance(3) {
 			s := w.submission()
 			s.Primary, s.Envelope.ReversePath = r.Member, ""
+			if w.chance(2) {
+				s.Envelope.Webhook, s.Envelope.IsUpdate = "shop", true
+			}
 			one.StatusDSN = &s
 		}
 		r.Reports = append(r.Reports, one)
@@ -191,6 +233,10 @@ func (w *world) step() {
 	w.now = w.now.Add(time.Duration(w.rng.IntN(1500)) * time.Millisecond)
 	if w.chance(6) {
 		w.requests()
+		return
+	}
+	if w.chance(50) {
+		w.applications()
 		return
 	}
 	rows := w.rng.IntN(5) - 1
@@ -259,6 +305,11 @@ func (w *world) requests() {
 		if c.AllowDuplicates && c.Database == "" {
 			c = command.RequestAdd{Unrestored: number}
 		}
+		if w.chance(3) {
+			hop := directory.Addr(pick("", "", "smtp://far:25"))
+			relay := tables.RelayFilter{Relayed: true, NextHop: hop, Application: pick("", "", "shop")}
+			c = command.RequestAdd{Relay: relay, Start: begin, AllowDuplicates: w.chance(3), Bounced: w.chance(3)}
+		}
 		if w.chance(6) {
 			c.IDs = []mail.ID{w.id(), w.id(), w.id()}
 		}
@@ -321,8 +372,11 @@ func (w *world) reroute() {
 // request creates a resubmit request. It sometimes also runs the request to
 // completion and compares the result with a dry run.
 func (w *world) request(c command.RequestAdd) {
-	v := w.f.View()
-	p, refusal := safetynet.PlanRequest(v.Tables, c, w.now, func() bool { return false })
+	v, planned := w.f.View(), c
+	if !v.Settings().Boundary.UsesFormat(2) {
+		planned.Relay = tables.RelayFilter{} // the request ignores it
+	}
+	p, refusal := safetynet.PlanRequest(v.Tables, planned, w.now, func() bool { return false })
 	v.Close()
 	a := w.do(command.KindRequestAdd, c)
 	if (a.Rejected == nil) != (refusal == nil) {
@@ -666,8 +720,8 @@ func TestRandomCommands(t *testing.T) {
 	const steps = 1000
 	for _, c := range []struct{ seed, firstFormat, lastFormat uint64 }{
 		{seed: 1, firstFormat: Format, lastFormat: Format},
-		{seed: 11, firstFormat: 1, lastFormat: Format},
-		{seed: 16, firstFormat: 1, lastFormat: 1},
+		{seed: 4, firstFormat: 1, lastFormat: Format},
+		{seed: 7, firstFormat: 1, lastFormat: 1},
 	} {
 		t.Run(fmt.Sprint(c.seed), func(t *testing.T) {
 			t.Parallel()
@@ -695,6 +749,18 @@ func TestRandomCommands(t *testing.T) {
 			}
 			if len(w.ids) < 25 {
 				t.Errorf("only %d messages were created; the commands cover too few cases", len(w.ids))
+			}
+			var events, resent int
+			for _, m := range w.seen {
+				switch {
+				case m.IsEvent():
+					events++
+				case m.Request != 0 && slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool { return r.NextHop != "" }):
+					resent++
+				}
+			}
+			if want := c.lastFormat > 1; (events > 0) != want || (resent > 0) != want {
+				t.Errorf("format %d had %d events and %d resubmissions of relayed mail", c.lastFormat, events, resent)
 			}
 			w.check()
 			(&script{machine: w.machine}).checkReplay()
