@@ -179,7 +179,9 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 // for DetourCause.
 func (q *Queue) takeDetour(d *deliver.Deliverer, to deliver.DestinationStatus) {
 	key := to.Key
-	addr, ids := q.detourCandidates(key)
+	v := q.State.View()
+	addr, ids := detourCandidates(v, q.Self, key)
+	v.Close()
 	// Even with no mail to move, keep probing while a detour is recorded, so
 	// that it's cleared once we can reach the destination again.
 	if len(ids) == 0 && q.DetourCause(key) == nil {
@@ -209,17 +211,15 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, to deliver.DestinationStatus) {
 
 // detourCandidates returns a destination's current address and the queued
 // messages that are eligible for a detour.
-func (q *Queue) detourCandidates(key mail.QueueKey) (addr directory.Addr, ids []mail.ID) {
-	v := q.State.View()
-	defer v.Close()
+func detourCandidates(v *tables.View, self mail.MemberID, key mail.QueueKey) (addr directory.Addr, ids []mail.ID) {
 	to, _ := ResolveDestination(v, key)
 	now := v.Applied().Time
 	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourCooldown }
-	lanes := slices.DeleteFunc(v.LanesOf(q.Self, key), func(l tables.Lane) bool { return v.Settings().HoldsApplication(l.Application) })
+	lanes := slices.DeleteFunc(v.LanesOf(self, key), func(l tables.Lane) bool { return v.Settings().HoldsApplication(l.Application) })
 	for _, lane := range lanes {
 		// Each lane gets its share, so that a flood doesn't keep the others here.
 		limit := min(maxDetourMessages, len(ids)+max(1, maxDetourMessages/len(lanes)))
-		for entry := range v.LaneEntries(q.Self, lane, 0 /* from */) {
+		for entry := range v.LaneEntries(self, lane, 0 /* from */) {
 			if entry.Next.Sub(now) > detourLookahead || len(ids) == limit {
 				break
 			}
