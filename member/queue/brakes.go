@@ -105,26 +105,15 @@ func (b *brakes) releaseIn(wait time.Duration) {
 	}
 }
 
-// limiterFor returns the limiter that applies to lane, or nil.
-func (b *brakes) limiterFor(lane tables.Lane) *rate.Limiter {
-	if lane.Queue.Kind() != mail.QueueRelay {
-		return nil
-	}
-	return b.limiters[lane.Application]
+// hasRate reports whether lane's application had a rate at its last allowance.
+func (b *brakes) hasRate(lane tables.Lane) bool {
+	return lane.Queue.Kind() == mail.QueueRelay && b.limiters[lane.Application] != nil
 }
 
 // reserve counts n of the current query's jobs against lane's allowance.
-func (b *brakes) reserve(lane tables.Lane, n int) {
-	if b.limiterFor(lane) != nil {
+func (b *brakes) reserve(v *tables.View, self mail.MemberID, lane tables.Lane, n int) {
+	if b.hasRate(lane) {
 		b.reserved[lane.Application] += n
+		b.allowance(v, self, lane) // schedules the next query, which mustn't wait for these jobs to end
 	}
-}
-
-// charge counts a job that has started, and reports whether its lane has a rate.
-func (b *brakes) charge(lane tables.Lane) bool {
-	limiter := b.limiterFor(lane)
-	if limiter != nil {
-		limiter.ReserveN(b.now, 1)
-	}
-	return limiter != nil
 }

@@ -23,8 +23,8 @@ func laneOf(j *deliver.Job) tables.Lane {
 func (s *Schedule) Started(j *deliver.Job) {
 	lane := laneOf(j)
 	s.moveToBack(lane)
-	if s.brakes.charge(lane) {
-		s.resumeAfter = lane.Queue // or the first destination would get all of the rate
+	if s.brakes.hasRate(lane) {
+		s.brakes.limiters[lane.Application].ReserveN(s.brakes.now, 1)
 	}
 }
 
@@ -61,7 +61,7 @@ func (s *Schedule) serveLanes(q *dueQuery, lanes []*backlog, to deliver.Destinat
 			before, wasScanning := len(q.jobs), q.busyMessages < maxBusyMessages
 			room := min(share, s.brakes.allowance(q.v, s.self, b.lane))
 			q.collectJobs(b, to, min(limit, before+room))
-			s.brakes.reserve(b.lane, len(q.jobs)-before)
+			s.brakes.reserve(q.v, s.self, b.lane, len(q.jobs)-before)
 
 			if wasScanning && q.busyMessages >= maxBusyMessages {
 				s.moveToBack(b.lane) // its scan could otherwise use up the next queries too

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -38,6 +39,7 @@ type Schedule struct {
 	resumeAfter mail.QueueKey            // where the previous call to Due hit its job limit, if it did
 	reroute     func([]mail.ID)          // see NewSchedule
 	isReverted  func(mail.MemberID) bool // see NewSchedule
+	random      *rand.Rand               // has a fixed seed, so that simulations are repeatable
 
 	backlogs map[tables.Lane]*backlog     // one per lane with mail; nil until the first query
 	turns    map[mail.QueueKey][]*backlog // the same by destination, in the order in which they're served
@@ -76,7 +78,7 @@ const maxMisrouted = 250
 // isReverted, which may be nil, reports whether a member's disk is known to
 // have been reverted to a snapshot, although the state may not say so yet.
 func NewSchedule(self mail.MemberID, state State, reroute func([]mail.ID), isReverted func(mail.MemberID) bool) *Schedule {
-	return &Schedule{self: self, state: state, reroute: reroute, isReverted: isReverted}
+	return &Schedule{self: self, state: state, reroute: reroute, isReverted: isReverted, random: rand.New(rand.NewPCG(1, 1))}
 }
 
 // Changed implements deliver.Queue.
@@ -99,7 +101,8 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	}
 
 	s.addScheduled(v, scheduled)
-	if isReleased := s.brakes.beginQuery(time.Now()); isReleased || limits.Recheck || now >= s.wakeAt {
+	isReleased := s.brakes.beginQuery(time.Now())
+	if isReleased || limits.Recheck || now >= s.wakeAt {
 		s.wakeDestinations(now)
 	}
 
@@ -108,6 +111,9 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	var keys []mail.QueueKey // suspending every queue also postpones DSNs, which stay pending in the state
 	if !slices.Contains(settings.Suspended, mail.EveryQueue) {
 		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.resumeAfter)
+	}
+	if isReleased { // or the destination that sorts first would get all of an application's rate
+		s.random.Shuffle(firstResubmitQueue(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
 	}
 
 	s.resumeAfter = ""
@@ -218,15 +224,20 @@ func IsPaused(v *tables.View, d *tables.Database, isReverted func(mail.MemberID)
 // first resubmit queue and all keys after it stay at the end, in order. Only
 // mail.UnroutedQueue sorts after the resubmit queues.
 func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKey {
-	end := len(keys)
-	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
-		end = i
-	}
+	end := firstResubmitQueue(keys)
 	n, found := slices.BinarySearch(keys[:end], last)
 	if found {
 		n++
 	}
 	return slices.Concat(keys[n:end], keys[:n], keys[end:])
+}
+
+// firstResubmitQueue returns the index of the first resubmit queue, or len(keys).
+func firstResubmitQueue(keys []mail.QueueKey) int {
+	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
+		return i
+	}
+	return len(keys)
 }
 
 // IsCurrent reports whether to is still its queue's destination, which may not be
