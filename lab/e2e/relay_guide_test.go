@@ -37,7 +37,7 @@ func TestRelayOnALaptop(t *testing.T) {
 		`(?s)provider/mail/DB1/a/bob/new/\S+:Subject: Hello.*Member m2 is down.*copies: 1\n`)
 }
 
-// The logins in docs/standalone/relay.md.
+// The logins in docs/standalone/relay.md, and one for a sender route.
 var (
 	relayAccount  = provider.Account{User: "relay", ClientID: "APPLICATION-ID", Secret: "the-client-secret"}
 	newsAccount   = provider.Account{User: "news", Secret: "the-news-password"}
@@ -51,7 +51,8 @@ const applicationPassword = "the-application-password"
 type relaySite struct {
 	*guide
 	provider, backup *provider.Provider
-	files            string // the directory with the certificate
+	files            string         // the directory with the certificate
+	web              *http.ServeMux // serves HTTPS for all the names
 
 	sent     []string        // the recipients of accepted mail, which are all different
 	inFlight map[string]bool // those that may get a second copy
@@ -65,14 +66,14 @@ type relaySite struct {
 func newRelaySite(t *testing.T) *relaySite {
 	const backupHost = "10.77.99.2"
 	newHosts(t, 3).ip("addr add %s/32 dev lo", backupHost)
-	s := &relaySite{files: t.TempDir(), inFlight: map[string]bool{}}
+	s := &relaySite{files: t.TempDir(), web: http.NewServeMux(), inFlight: map[string]bool{}}
 	s.guide = &guide{t: t, token: applicationPassword, Page: page.Read(t, "standalone/relay").Replace(
 		"192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1), "192.0.2.13", hostAddr(2), "-g mailraft", "-g root")}
 
 	hostname, err := os.Hostname() // swaks would wait for DNS to resolve it
 	s.must(err)
 	names := "127.0.0.1 " + hostname + "\n" + backupHost + " smtp.example.com\n" +
-		mailboxHost + " smtp.example.net login.microsoftonline.com alerts.example.com\n"
+		mailboxHost + " smtp.example.net login.microsoftonline.com alerts.example.com shop.example.org\n"
 	for i := range 3 {
 		names += hostAddr(i) + " relay.example.org\n"
 		s.newHost(i)
@@ -83,7 +84,7 @@ func newRelaySite(t *testing.T) *relaySite {
 	certFile, keyFile := s.files+"/tls.crt", s.files+"/tls.key"
 	runCommand(t, "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=test",
 		"-keyout", keyFile, "-out", certFile, "-addext",
-		"subjectAltName=DNS:relay.example.org,DNS:smtp.example.net,DNS:smtp.example.com,DNS:login.microsoftonline.com,DNS:alerts.example.com")
+		"subjectAltName=DNS:*.example.org,DNS:smtp.example.net,DNS:*.example.com,DNS:login.microsoftonline.com")
 	for name, value := range map[string]string{
 		"SSL_CERT_FILE": certFile, "CURL_CA_BUNDLE": certFile, "NODE_EXTRA_CA_CERTS": certFile, "no_proxy": "*", "NO_PROXY": "*",
 	} {
@@ -100,13 +101,12 @@ func newRelaySite(t *testing.T) *relaySite {
 	s.must(err)
 	t.Cleanup(func() { s.backup.Close() })
 
-	web := http.NewServeMux()
-	web.Handle("POST login.microsoftonline.com/TENANT/oauth2/v2.0/token", s.provider)
-	web.HandleFunc("POST alerts.example.com/hook", s.recordAlert)
+	s.web.Handle("POST login.microsoftonline.com/TENANT/oauth2/v2.0/token", s.provider)
+	s.web.HandleFunc("POST alerts.example.com/hook", s.recordAlert)
 	l, err := tls.Listen("tcp", net.JoinHostPort(mailboxHost, "443"), config)
 	s.must(err)
 	t.Cleanup(func() { l.Close() })
-	go func() { _ = http.Serve(l, web) }() // a failure shows up as a failed login
+	go func() { _ = http.Serve(l, s.web) }() // a failure shows up as a failed login
 	return s
 }
 
@@ -161,28 +161,37 @@ func (s *relaySite) installRelay() {
 	s.must(s.checkAlerts("", len(s.hosts)))
 }
 
-// addNewsAndFallback follows "Optional settings" and "Add a newsletter queue and a fallback".
-func (s *relaySite) addNewsAndFallback() {
+// addFallback follows "Optional settings" and "Add a fallback".
+func (s *relaySite) addFallback() {
 	var settings map[string]json.RawMessage
-	s.must(json.Unmarshal([]byte("{"+s.Block(`"parameters"`)+"}"), &settings))
-	s.must(json.Unmarshal([]byte("{"+s.Block(`"sender_routes"`)+"}"), &settings))
+	for _, block := range []string{s.Block(`"domains"`), "{" + s.Block(`"parameters"`) + "}", "{" + s.Block(`"fallback"`) + "}"} {
+		s.must(json.Unmarshal([]byte(block), &settings))
+	}
 	text, err := json.Marshal(settings)
 	s.must(err)
 
+	// sendNewsletter needs a credential too.
+	backup := s.Block("[deliver.credential.backup]")
+	news := strings.NewReplacer("backup", newsAccount.User, "example.com", "example.net").Replace(backup)
 	for _, h := range s.hosts {
 		for _, a := range []provider.Account{newsAccount, backupAccount} {
 			writeText(s.t, filepath.Join(h.dir, "etc", a.User+".password"), a.Secret+"\n", 0o640)
 		}
-		h.sh("cat >> /etc/mailraft/mailraft.toml <<'END'\n" + s.Block("[deliver.credential.news]") + "END")
-		h.run(strings.Replace(s.Block("systemctl reload"), "reload", "restart", 1), nil)
-		s.awaitOutput("mailraft status", "3 of 3 voters up")
+		s.reconfigure(h, backup+news, s.Block("systemctl reload"))
 	}
 	for _, h := range s.hosts {
 		writeText(s.t, filepath.Join(h.dir, "etc", "settings.json"), string(text), 0o644)
 	}
-	s.awaitOutput("mailraft directory next-hop list", "#news")
-	s.at.sh("mailraft directory next-hop test 'smtp://smtp.example.net:587#news'")
+	s.awaitOutput("mailraft directory next-hop list", "credential=backup")
 	s.at.sh("mailraft directory next-hop test smtp://smtp.example.com:587")
+	s.awaitOutput("mailraft directory application list", "app unrestricted")
+}
+
+// reconfigure appends to h's configuration file, and runs commands that end with a reload.
+func (s *relaySite) reconfigure(h *guideHost, addition, commands string) {
+	h.sh("cat >> /etc/mailraft/mailraft.toml <<'END'\n" + addition + "END")
+	h.run(strings.Replace(commands, "reload", "restart", 1), nil) // unlike a signal, this waits for the result
+	s.awaitOutput("mailraft status", "3 of 3 voters up")
 }
 
 // awaitOutput repeats a command on s.at until its output matches all the patterns.

@@ -36,7 +36,7 @@ func TestRelayOnThreeHosts(t *testing.T) {
 		run  func()
 	}{
 		{"installation", s.installRelay},
-		{"newsletter queue and fallback", s.addNewsAndFallback},
+		{"fallback", s.addFallback},
 		{"unknown recipient", s.bounceUnknownRecipient},
 		{"throttling and expired tokens", s.surviveThrottling},
 		{"daily limit and a killed member", s.reachDailyLimit},
@@ -191,14 +191,16 @@ func (s *relaySite) reachDailyLimit() {
 	s.awaitOutput("mailraft check", "^MAILRAFT WARNING.*is rejecting all mail")
 }
 
-// sendNewsletter uses the sender route, whose account hasn't reached a limit.
+// sendNewsletter adds a sender route, whose account hasn't reached a limit.
 func (s *relaySite) sendNewsletter() {
-	const rate, connections = 3, 3
-	s.checkRate(s.awaitDeliveries(s.provider, newsAccount, s.send("newsletter", "editor@news.example.org", 21)...), rate, connections)
+	const rate, connections, hop = 3, 3, "smtp://smtp.example.net:587#news"
+	s.at.sh(fmt.Sprintf("mailraft directory next-hop add %s --credential news --rate %d/1s --connections-max %d", hop, rate, connections))
+	s.at.sh("mailraft directory domain set '*' --sender-route news@example.org=" + hop)
+	s.checkRate(s.awaitDeliveries(s.provider, newsAccount, s.send("app", "news@example.org", 21)...), rate, connections)
 
 	// A slow provider would need more connections to keep up the rate.
 	s.provider.OnDelivery(func(provider.Delivery) { time.Sleep(2500 * time.Millisecond) })
-	s.awaitDeliveries(s.provider, newsAccount, s.send("newsletter", "editor@news.example.org", 12)...)
+	s.awaitDeliveries(s.provider, newsAccount, s.send("app", "news@example.org", 12)...)
 	s.provider.OnDelivery(nil)
 	s.awaitOutput("mailraft queue list | grep -c '#news' || true", "^0$")
 
