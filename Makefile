@@ -160,7 +160,7 @@ e2e:
 
 # The key scenarios for mail safety: member crashes, disk loss, an upgrade, and one each with Postfix and Dovecot.
 GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestReadmeWalkthrough
-GUARDS := $(GUARDS)|TestShadowRequestWalkthrough|TestRelayOnALaptop|TestLastRelease|TestGuideIsComplete
+GUARDS := $(GUARDS)|TestShadowRequestWalkthrough|TestRelayOnALaptop|TestLastRelease|TestGuideIsComplete|TestApplicationsGuide
 GUARDS := $(GUARDS)|TestFailoverAndBack|TestPostfixOnBothSides|TestDovecot$$
 # The same for a pair: mailbox server failover and corruption.
 PAIR_GUARDS = TestMemberDiesWithItsMailboxServer|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage

@@ -16,6 +16,7 @@ require (
 	github.com/hashicorp/go-hclog v1.6.3
 	github.com/hashicorp/raft v1.7.3
 	github.com/rogpeppe/go-internal v1.16.0
+	github.com/standard-webhooks/standard-webhooks/libraries v1.4.2
 	github.com/urfave/cli/v2 v2.27.7
 	golang.org/x/sys v0.51.0
 	mailraft v0.0.0

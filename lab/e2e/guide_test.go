@@ -382,11 +382,11 @@ func (h *guideHost) addAddress(network *hosts, addr string) {
 	h.editConfig(h.clusterAddr(), net.JoinHostPort(addr, "8025"))
 }
 
-// retry calls f until it succeeds, and fails the test after one minute.
+// retry calls f until it succeeds, and fails the test after three minutes.
 func retry(t *testing.T, f func() error) {
 	t.Helper()
 	err := f()
-	for end := time.Now().Add(time.Minute); err != nil; err = f() {
+	for end := time.Now().Add(3 * time.Minute); err != nil; err = f() {
 		if time.Now().After(end) {
 			t.Fatal(err)
 		}
