@@ -108,6 +108,15 @@ func TestNoBounceLeadsAroundTheRecipientList(t *testing.T) {
 	}
 }
 
+func TestRerouteKeepsToTheRecipientList(t *testing.T) {
+	s := newStagingScript(t)
+	s.submit("ann@qa.test")
+	s.steps("directory remove mailbox ann@qa.test", "directory mailbox boss@example.test aliases=ann@qa.test", "reroute A")
+	if r := s.row(s.id("A")).Recipients[0]; r.Address != "ann@qa.test" || !r.Unrouted {
+		t.Errorf("the recipient is now %s in %s", r.Address, r.Destination())
+	}
+}
+
 func TestShadowResubmissionKeepsToTheRecipientList(t *testing.T) {
 	s := newStagingScript(t)
 	s.submit("team@qa.test")

@@ -267,7 +267,7 @@ const maxRecipientEvents = 20
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
 	// A recipient inherits the DSN parameters of its envelope address.
 	paramPositions := dsnPositions(m)
-	policy := governingPolicy(t, m)
+	policy := governingPolicy(t.Tables, m)
 	for _, r := range resolved {
 		r = enforceRecipients(m, policy, r)
 		rc := tables.Recipient{

@@ -30,7 +30,7 @@ func enforceRecipients(m *tables.Message, a directory.Application, r directory.R
 }
 
 // governingPolicy returns the policy that limits m's recipients.
-func governingPolicy(t *tables.Tx, m *tables.Message) directory.Application {
+func governingPolicy(t tables.Tables, m *tables.Message) directory.Application {
 	if m.IsDSN() && len(t.Applications()) > 0 {
 		if original, ok := t.Message(m.Origin); ok {
 			m = original

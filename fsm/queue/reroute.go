@@ -91,6 +91,10 @@ func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipien
 		lookup, hadOwnDomain = t.DSNDirectory(), false
 	}
 	current, hasDestination := directory.Relocate(lookup, to.Address, hadOwnDomain)
+	if hasDestination && !isSameAddress(to.Address, current.Address) { // a new alias must not lead around the application's policy
+		current.Original = to.Address
+		hasDestination = enforceRecipients(m, governingPolicy(t, m), current).Kind != directory.Failed
+	}
 
 	renamed := hasDestination && !isSameAddress(to.Address, current.Address)
 	sameDestination := tables.SameName(to.Database, current.Database) && to.NextHop == current.NextHop
