@@ -263,5 +263,11 @@ func TestStoppedDomainsDoNotSlowOtherMail(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
+
+		v := b.View()
+		defer v.Close()
+		if n := len(b.schedule.brakes.beginQuery(v, admintest.M1, time.Now())); n != releaseBatch {
+			t.Errorf("one delivery woke %d domains, want %d", n, releaseBatch)
+		}
 	})
 }

@@ -101,8 +101,11 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	}
 
 	s.addScheduled(v, scheduled)
-	isReleased := s.brakes.beginQuery(time.Now())
-	if isReleased || limits.Recheck || now >= s.wakeAt {
+	released := s.brakes.beginQuery(v, s.self, time.Now())
+	for _, lane := range released {
+		s.awake[lane.Queue] = true
+	}
+	if limits.Recheck || now >= s.wakeAt {
 		s.wakeDestinations(now)
 	}
 
@@ -112,7 +115,7 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 	if !slices.Contains(settings.Suspended, mail.EveryQueue) {
 		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.resumeAfter)
 	}
-	if isReleased { // or the destination that sorts first would get all of an application's rate
+	if len(released) > 0 { // or the destination that sorts first would get all of an application's rate
 		s.random.Shuffle(firstResubmitQueue(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
 	}
 
@@ -169,7 +172,7 @@ func (s *Schedule) addScheduled(v *tables.View, scheduled map[tables.Lane]mail.T
 func (s *Schedule) wakeDestinations(now mail.Time) {
 	s.wakeAt = never
 	for lane, b := range s.backlogs {
-		if b.mayBeDue(now) {
+		if b.mayBeDue(now) && !s.brakes.isStopped[lane] {
 			s.awake[lane.Queue] = true
 		}
 		if b.scanFrom > now {
