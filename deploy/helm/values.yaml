@@ -46,7 +46,15 @@ smarthost:
     scope: ""
   clientCertSecret: "" # keys "tls.crt", "tls.key" and optionally "host": a TLS client certificate, with or without user
   # More settings for this next hop, in the format of "mailraft directory export". See docs/standalone/relay.md.
-  settings: {} # such as {rate: 10/1s, connections_max: 6}
+  settings: {} # such as {rate: 10/1s, connections_max: 6, remove_headers: [Received], add_headers: ["X-Stream: shop"]}
+
+# Keys that sign relayed mail, if its From address is in its application's senders or is rewriteSender.
+# Each Secret has the private key as "key". To exempt a next hop, put "dkim: []" in its settings.
+dkim: [] # such as [{domain: example.org, selector: relay, secret: mailraft-dkim}]
+
+# Endpoints for the events of settings.applications. Each Secret has the signing secrets as "secret".
+# A URL may contain a token, so the chart keeps it in a Secret, RELEASE-config. Protect your values file too.
+webhooks: {} # such as {shop: {url: "https://shop.example.org/mail-events", secret: shop-webhook}}
 
 # The mailbox server for your own domains. Anyone who can reach port 25 may send to them.
 lmtp:
@@ -56,8 +64,11 @@ lmtp:
   # then bounced, so that forged senders get backscatter.
   verify: true
 
-# More routes and parameters, in the format of "mailraft directory export". Lists are added to the chart's.
-settings: {}
+# Applications, and more routes and parameters, in the format of "mailraft directory export". Lists are added to
+# the chart's. See docs/standalone/applications.md.
+# Without a mailbox server, parameters.safety-net-hold-time defaults to 1h, so you can only resubmit the last
+# hour's relayed mail. Raise it to 1d if storage.size has room for a day's mail.
+settings: {} # such as {applications: [{name: shop, senders: ["@example.org"], webhook: shop}]}
 
 # More settings for mailraft.toml, as TOML text. Tables are merged with the chart's, but lists replace them.
 extraConfig: ""

@@ -30,6 +30,10 @@ func TestChart(t *testing.T) {
 	t.Run("Logins", testLogins)
 	t.Run("SmartHostSettings", testSmartHostSettings)
 	t.Run("RelayGuide", testRelayGuide)
+	t.Run("ApplicationRefusals", testApplicationRefusals)
+	t.Run("ApplicationSettings", testApplicationSettings)
+	t.Run("SigningHops", testSigningHops)
+	t.Run("SecretFiles", testSecretFiles)
 	t.Run("Restarts", testRestarts)
 	t.Run("Platforms", testPlatforms)
 	t.Run("TestPod", testTestPod)
@@ -54,6 +58,15 @@ func render(t *testing.T, values string) string {
 		t.Fatalf("%s: %v\n%s", values, err, out)
 	}
 	return out
+}
+
+// renderedFile returns a file from the ConfigMap or Secret in the chart's output, or "" if there is none.
+func renderedFile(out, kind, name string) string {
+	m := regexp.MustCompile(`\nkind: ` + kind + `\n(?:.*\n)*?  ` + name + `: \|\n((?:    .*\n)+)`).FindStringSubmatch(out)
+	if m == nil {
+		return ""
+	}
+	return regexp.MustCompile(`(?m)^    `).ReplaceAllString(m[1], "")
 }
 
 func testLint(t *testing.T) {
@@ -202,6 +215,7 @@ func testLogins(t *testing.T) {
 func testSmartHostSettings(t *testing.T) {
 	samples := map[string]string{
 		"tls_name": "b.test", "ip_version": "4", "helo_name": "b.test", "rate": "25/1m", "fallback": "'smtp://b:25#spare'",
+		"remove_headers": "[Received]", "add_headers": "['X-Stream: a b']", "dkim": "[]",
 	}
 	defaults := map[reflect.Kind]string{reflect.Bool: "true", reflect.Int: "3"}
 
@@ -237,6 +251,8 @@ func testRestarts(t *testing.T) {
 		"smarthost: {address: 'smtp://example.com:587'}": false,
 		"relayNetworks: [10.1.2.0/24]":                   true,
 		"extraConfig: pressure.queue-high = 2000000":     true,
+		"settings: {applications: [{name: a}]}":          false,
+		"webhooks: {a: {url: 'http://a/', secret: s}}":   true,
 	} {
 		if changed := checksum.FindString(render(t, values)) != original; changed != restarts {
 			t.Errorf("%s: restarts the pods: %t, want %t", values, changed, restarts)
@@ -275,8 +291,7 @@ func testPlatforms(t *testing.T) {
 // "helm test" must ask every member for exactly the settings file that it's given.
 func testTestPod(t *testing.T) {
 	out := render(t, "replicas: 5")
-	block := regexp.MustCompile(`settings.json: \|\n((?:    .*\n)+)`).FindStringSubmatch(out)[1]
-	file := regexp.MustCompile(`(?m)^    `).ReplaceAllString(block, "")
+	file := renderedFile(out, "ConfigMap", "settings.json")
 	if n := strings.Count(out, fmt.Sprintf("/configz?settings=%x\n", sha256.Sum256([]byte(file)))); n != 5 {
 		t.Errorf("%d members are asked for the settings file, want 5", n)
 	}

@@ -34,7 +34,7 @@ rewrite-sender = {{ toJson . }}
 [[smtp.listener]]
 listen = ":{{ .Values.containerPorts.submission }}"
 role = "submission"
-# The users are applications, which have no addresses of their own.
+# Logins aren't addresses here. An application's senders restrict it instead.
 sender-login-check = false
 {{- with .Values.rewriteSender }}
 rewrite-sender = {{ toJson . }}
@@ -67,6 +67,23 @@ tls-cert = "/secrets/client-cert/tls.crt"
 tls-key = "/secrets/client-cert/tls.key"
 {{- end }}
 {{- end }}{{ end }}
+
+{{- range .Values.dkim }}
+[[deliver.dkim]]
+domain = {{ toJson .domain }}
+selector = {{ toJson .selector }}
+key-file = "/secrets/{{ include "mailraft.volumeName" (list "dkim" .domain) }}/key"
+{{- end }}
+
+{{- range $name, $webhook := .Values.webhooks }}
+{{- /* The schema's error would print the URL. */}}
+{{- if not (regexMatch "^https?://[^[:space:][:cntrl:]/?#:][^[:space:][:cntrl:]]*$" $webhook.url) }}
+  {{- fail (print "webhooks." $name ".url must be an https:// or http:// URL") }}
+{{- end }}
+[deliver.webhook.{{ toJson $name }}]
+url = {{ toJson $webhook.url }}
+secret-file = "/secrets/{{ include "mailraft.volumeName" (list "webhook" $name) }}/secret"
+{{- end }}
 {{- end }}
 
 {{/* The settings that members only read at startup, so a change must restart the pods. */}}
@@ -92,7 +109,7 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
 {{- toToml $config }}
 {{- end }}
 
-{{/* The routes and parameters. */}}
+{{/* The routes, applications and parameters. */}}
 {{- define "mailraft.settings" -}}
 {{- $s := mergeOverwrite (dict "parameters" dict "databases" list "domains" list "next_hops" list) (deepCopy .Values.settings) }}
 
@@ -111,7 +128,14 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
   {{- $_ := set $s "domains" (append $s.domains (dict "name" "*" "kind" "relay" "next_hop" .address)) }}
 {{- end }}{{ end }}
 
-{{- /* Relayed mail can't be resubmitted, so retaining it for two days would only fill the volumes. */}}
+{{- if .Values.dkim }}
+  {{- $_ := set $s "next_hops" (include "mailraft.signingHops" (dict "hops" $s.next_hops "keys" .Values.dkim) | fromJsonArray) }}
+{{- end }}
+
+{{- /* Version 0.9.0 rejects this key, and its pods read the file during an upgrade. */}}
+{{- if not $s.applications }}{{ $_ := unset $s "applications" }}{{ end }}
+
+{{- /* A longer time would let operators resubmit older relayed mail, but could fill volumes that were sized for a queue. */}}
 {{- $_ := merge $s.parameters (dict "safety-net-hold-time" (ternary "1h" "2d" (empty $s.databases))) }}
 {{- toPrettyJson $s }}
 {{- end }}
@@ -129,16 +153,19 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
 {{- end }}
 {{- /* The members would reject the file, but only after the pods had restarted. */}}
 {{- $settings := include "mailraft.settings" . | fromJson }}
-{{- range $list, $key := dict "databases" "name" "domains" "name" "next_hops" "address" }}
+{{- range $list, $key := dict "databases" "name" "domains" "name" "next_hops" "address" "applications" "name" }}
   {{- $seen := dict }}
-  {{- range get $settings $list }}
+  {{- range get $settings $list | default list }}
     {{- $name := get . $key | lower }}
     {{- if hasKey $seen $name }}
-      {{- fail (print "settings." $list " repeats " (regexReplaceAll "//.*@" $name "//") ", which is already in that list, or comes from smarthost or lmtp") }}
+      {{- $hint := ternary "" ", or comes from smarthost or lmtp" (eq $list "applications") }}
+      {{- fail (print "settings." $list " repeats " (regexReplaceAll "//.*@" $name "//") ", which is already in that list" $hint) }}
     {{- end }}
     {{- $_ := set $seen $name true }}
   {{- end }}
 {{- end }}
+{{- include "mailraft.validateApplications" . }}
+{{- include "mailraft.validateDKIM" . }}
 {{- if ne (empty .Values.lmtp.address) (empty .Values.lmtp.domains) }}
   {{- fail "lmtp.address and lmtp.domains must be set together" }}
 {{- end }}
@@ -159,6 +186,11 @@ them would deadlock when scaling up, since new pods aren't ready until the old o
   {{- end }}
   {{- if and .settings.connections_max (lt (int .settings.connections_max) (int $.Values.replicas)) (not $.Values.maintenance) }}
     {{- fail "smarthost.settings.connections_max must be at least replicas, because each member needs a connection" }}
+  {{- end }}
+  {{- range concat (.settings.remove_headers | default list) (.settings.add_headers | default list) }}
+    {{- with regexFind "(?i)^(from|mime-version|content-[^:]*)(:|$)|^received:" . }}
+      {{- fail (print "smarthost.settings can't change the header field " (trimSuffix ":" .) ", because the message depends on it") }}
+    {{- end }}
   {{- end }}
   {{- if and .address (eq .address (.settings.fallback | default "")) }}
     {{- fail "smarthost.settings.fallback must differ from smarthost.address" }}

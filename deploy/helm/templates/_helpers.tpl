@@ -16,6 +16,11 @@ labels:
 {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* A valid volume name for a list of a kind and a name. The digest keeps names such as a.b and a-b apart. */}}
+{{- define "mailraft.volumeName" -}}
+{{ first . }}-{{ regexReplaceAll "[^a-z0-9]" (last . | lower) "-" | trunc 40 }}-{{ last . | sha256sum | trunc 8 }}
+{{- end }}
+
 {{/* The members aren't root, so a port below 1024 needs this sysctl. It only affects the pod, and is allowed by default. */}}
 {{- define "mailraft.podSecurityContext" -}}
 {{- $context := deepCopy (.Values.podSecurityContext | default dict) }}

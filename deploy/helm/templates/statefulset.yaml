@@ -1,7 +1,13 @@
 {{- $members := dict "matchLabels" (include "mailraft.selector" . | fromYaml) }}
 {{- $smarthostSecret := ternary .Values.smarthost.passwordSecret "" (ne .Values.smarthost.user "") }}
 {{- $secrets := dict "join" .Values.joinSecret "tls" .Values.tlsSecret "users" .Values.usersSecret "smarthost" $smarthostSecret }}
-{{- $_ := set $secrets "client-cert" .Values.smarthost.clientCertSecret -}}
+{{- $_ := set $secrets "client-cert" .Values.smarthost.clientCertSecret }}
+{{- range .Values.dkim }}
+  {{- $_ := set $secrets (include "mailraft.volumeName" (list "dkim" .domain)) .secret }}
+{{- end }}
+{{- range $name, $webhook := .Values.webhooks }}
+  {{- $_ := set $secrets (include "mailraft.volumeName" (list "webhook" $name)) $webhook.secret }}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -76,7 +82,15 @@ spec:
             {{- end }}{{ end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
+        {{- if include "mailraft.webhooks" . | fromJson }}
+        - name: config
+          projected:
+            sources:
+              - configMap: {name: {{ .Release.Name }}, items: [{key: settings.json, path: settings.json}]}
+              - secret: {name: {{ .Release.Name }}-config}
+        {{- else }}
         - {name: config, configMap: {name: {{ .Release.Name }}}}
+        {{- end }}
         {{- range $name, $secret := $secrets }}{{ if $secret }}
         - {name: {{ $name }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}} # 0440
         {{- end }}{{ end }}
