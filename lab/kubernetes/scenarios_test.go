@@ -35,6 +35,7 @@ var scenarios = []scenario{
 	{name: "OnlyLMTP", run: installForLMTP},
 	{name: "Console", run: useConsole},
 	{name: "RelayGuide", run: followRelayGuide, isQuiet: true},
+	{name: "Applications", run: manageApplications, mayRefuse: true},
 	{name: "RollBackDomain", run: rollBackDomain},
 	{name: "Configure", run: configure},
 	{name: "Resubmit", run: resubmit},
@@ -131,7 +132,7 @@ func (r *release) runScenario(s scenario) tally {
 func install(r *release) {
 	r.publish(firstVersion)
 	r.sh(`openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt -subj /CN=test \
-			-addext subjectAltName=DNS:smtp.example.net,DNS:other.example.net,DNS:mailraft.mail.svc`)
+			-addext subjectAltName=DNS:smtp.example.net,DNS:other.example.net,DNS:shop.example.org,DNS:mailraft.mail.svc`)
 	r.write("app.password", "the application's password")
 	r.write("smarthost.password", "the smart host's password")
 

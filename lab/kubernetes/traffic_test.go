@@ -24,6 +24,7 @@ import (
 const (
 	messagesPerSecond = 5
 	relayedRecipient  = "user@example.com"
+	unknownRecipient  = "nobody@example.com"
 	clientTimeout     = 10 * time.Second
 	serverAddress     = "192.168.77.1" // of both mail servers, according to the cluster's DNS
 
@@ -41,6 +42,7 @@ type traffic struct {
 	smarthostPassword atomic.Value // a string
 	isDown            atomic.Bool  // the smart host defers all mail
 	isOverQuota       atomic.Bool  // the smart host rejects all mail
+	texts             sync.Map     // each message that arrived, as a string, by subject
 	otherLogins       atomic.Int32 // successful logins to otherProvider
 	leaks             atomic.Int32 // logins to one provider with the other's password
 
@@ -270,13 +272,15 @@ func (s *session) Mail(string, *smtp.MailOptions) error {
 
 // Data records an arrival, unless the message is corrupt, so that it counts as lost.
 func (s *session) Data(r io.Reader) error {
-	m, err := mail.ReadMessage(r)
+	var whole strings.Builder
+	m, err := mail.ReadMessage(io.TeeReader(r, &whole))
 	if err != nil {
 		return err
 	}
 	if text, err := io.ReadAll(m.Body); err != nil || string(text) != body {
 		return err
 	}
+	s.texts.Store(m.Header.Get("Subject"), whole.String())
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -287,9 +291,10 @@ func (s *session) Data(r io.Reader) error {
 	return nil
 }
 
-// Rcpt rejects unknown users over LMTP, which the members rely on to verify recipients.
+// Rcpt rejects unknown users, which the members rely on to verify recipients over LMTP.
 func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
-	if s.isLMTP && !slices.Contains([]string{"anna@example.org", "ben@example.org", "postmaster@example.org"}, to) {
+	mailboxes := []string{"anna@example.org", "ben@example.org", "postmaster@example.org"}
+	if to == unknownRecipient || s.isLMTP && !slices.Contains(mailboxes, to) {
 		return &smtp.SMTPError{Code: 550, EnhancedCode: smtp.EnhancedCode{5, 1, 1}, Message: "no such user"}
 	}
 	return nil
