@@ -71,7 +71,7 @@ func (b *backlog) unlist(entry tables.QueueEntry, mailbox string) {
 // collectJobs adds delivery jobs from a lane until the query has limit
 // jobs in total. It serves the mailboxes' wait lists first, then resumes scanning
 // the queue, which is sorted by entry.Next, the time of the next attempt. Any
-// room that's left goes to the mail that yields to it.
+// room that's left goes to the retries that yield to it.
 func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	before := len(q.jobs)
 	if b.turns%turnsPerRetry == turnsPerRetry-1 {
@@ -86,9 +86,6 @@ func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
 	q.scanQueue(b, to, limit)
 
 	q.serveRetries(b, to, limit)
-	if len(b.waitLists[outsiderDSNs]) > 0 {
-		q.serveWaitList(b, outsiderDSNs, to, limit)
-	}
 	if len(q.jobs) > before {
 		b.turns++
 	}

@@ -71,6 +71,13 @@ func (s *Schedule) serveLanes(q *dueQuery, lanes []*backlog, to deliver.Destinat
 			}
 		}
 	}
+
+	// These don't get a lane's turn, since anyone can trigger them.
+	for _, b := range lanes {
+		if len(b.waitLists[outsiderDSNs]) > 0 {
+			q.serveWaitList(b, outsiderDSNs, to, limit)
+		}
+	}
 }
 
 // pruneLanes forgets a destination's empty lanes, and notes when the others have

@@ -271,3 +271,18 @@ func TestStoppedDomainsDoNotSlowOtherMail(t *testing.T) {
 		}
 	})
 }
+
+func TestOutsidersDSNsWaitForEveryLane(t *testing.T) {
+	b := newLaneBench(t)
+	for range 5 {
+		b.bounce(mail.UntrustedClient, false /* mayRelay */)
+		b.submit(1, "shop", "far.test", admintest.M1)
+	}
+	for turn := range 10 {
+		jobs := b.start(1)
+		if len(jobs) != 1 || jobs[0].IsDSN != (turn >= 5) {
+			t.Fatalf("turn %d went to %+v", turn, jobs)
+		}
+		b.finish(mail.Relayed, jobs...)
+	}
+}
