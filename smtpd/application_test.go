@@ -158,6 +158,8 @@ func TestApplicationPolicyAppliesHoweverItConnects(t *testing.T) {
 		{[]string{app}, "anna@example.org", qa, plain, sender},
 		{[]string{app}, "sales@example.org", qa, plain, sender},
 		{[]string{"@app.example"}, "c%far.example@app.example", qa, plain, sender},
+		{[]string{"@app.example"}, "c+x%far.example@app.example", qa, plain, sender},
+		{[]string{"@app.example"}, `"c+x@far.example"@app.example`, qa, plain, sender},
 		{[]string{app}, app, qa, "From: visitor@far.example", ok},
 		{[]string{app}, app, qa, "From: sales@example.org", author},
 		{[]string{app}, "", qa, "From: x@other.example", author}, // another application's
@@ -297,6 +299,20 @@ func TestPassesCountsTheReceivedFieldsOfAnyCluster(t *testing.T) {
 			if got := s.trace("", strings.Repeat(pass, want)+"Received: by postfix.example id 4C1B; date").Passes; got != want {
 				t.Errorf("%+v: got %d, want %d", client, got, want)
 			}
+		}
+	}
+}
+
+func TestNetworkDoesNotWidenAnotherLoginsGrants(t *testing.T) {
+	shop := directory.Application{Name: "shop", Networks: []string{"127.0.0.1/32"}, Senders: []string{"@example.org"}}
+	s := policyClient{login: "anna", check: true}.serve(t, Limits{}, shop)
+	for _, c := range []struct{ from, author, want string }{
+		{"anna@example.org", "anna@example.org", "250"},
+		{"ceo@example.org", "anna@example.org", "553"},
+		{"anna@example.org", "ceo@example.org", "550"},
+	} {
+		if got := s.send(s.connect(), c.from, "c@far.example", "From: "+c.author); !strings.HasPrefix(got, c.want) {
+			t.Errorf("%+v: got %q", c, got)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func (e *evaluator) evaluateWebhooks() {
 		text := fmt.Sprintf("%s: %s been queued for up to %s%s", key, count, e.formatAge(n.oldest), phrase.Prefix(": ", n.reply.Text))
 		e.warnWithKey(key, text,
 			advise("Fix the endpoint, then retry", "mailraft queue retry", queue),
-			advise("Or discard the events", "mailraft message delete --queue", queue).
+			advise("Or discard the events", "mailraft message remove --queue", queue).
 				withEffect("The application won't learn of those failures."))
 	}
 }

@@ -84,8 +84,8 @@ func TestOnlySuccessFinishesAnEvent(t *testing.T) {
 
 	for want, statuses := range map[string][]int{
 		"250 down=false": {200, 202, 204},
-		"451 down=false": {301, 302, 307, 308, 400, 401, 404, 410},
-		"451 down=true":  {429, 500, 503},
+		"451 down=false": {500, 301, 302, 307, 308, 400, 401, 404, 410},
+		"451 down=true":  {429, 502, 503, 504},
 	} {
 		for _, status := range statuses {
 			res := post(t, newTestTransport(t, fmt.Sprintf("http://u:hidden@%s/hidden/%d?hidden", server.Listener.Addr(), status)))
