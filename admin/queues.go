@@ -273,7 +273,7 @@ func (p *plan) checkApplication(name string) error {
 		isKnown = isKnown || slices.ContainsFunc(p.view.QueuedLanes(m.ID), func(l tables.Lane) bool { return l.Application == name })
 	}
 	if !isKnown {
-		p.Warnf("%s is not declared and has no queued mail; \"mailraft message show\" gives the application of any message", name)
+		p.Warnf("%s is not declared and has no queued mail; check the name with: mailraft queue list --by application", name)
 	}
 	return nil
 }

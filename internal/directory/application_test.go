@@ -68,7 +68,7 @@ func TestIdentifyApplication(t *testing.T) {
 	all := []Application{
 		{Name: "cluster", Networks: []string{"10.0.0.0/8", "2001:db8::/32"}},
 		{Name: "pod", Networks: []string{"10.8.0.1/32"}},
-		{Name: "rest", Networks: []string{"0.0.0.0/0"}},
+		{Name: "rest", Networks: []string{"192.0.0.0/2"}},
 		{Name: "shop"},
 	}
 	for _, c := range []struct{ login, ip, want string }{
