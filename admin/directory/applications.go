@@ -45,7 +45,7 @@ func (d *draft) putApplication(x api.Application) api.Application {
 	old, exists := d.view.Application(x.Key())
 	x, invalid := x.Normalize()
 	if invalid == nil {
-		invalid = checkRate(x.Rate)
+		invalid = limit.ValidateRate(x.Rate)
 	}
 	if invalid != nil { // don't show its settings, since the webhook may be a secret URL
 		d.failInvalid(ops.Application, x.Name, invalid.Error())
@@ -98,12 +98,4 @@ func (d *draft) checkNetworks(written []api.Application, planned map[string]api.
 			}
 		}
 	}
-}
-
-// checkRate validates the rate of an application or next hop.
-func checkRate(text string) error {
-	if rate, _ := limit.ParseRate(text); text != "" && rate.IsZero() {
-		return fmt.Errorf("rate: %q is not a rate such as 30/1m; leave it empty for no limit", text)
-	}
-	return nil
 }

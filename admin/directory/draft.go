@@ -14,6 +14,7 @@ import (
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
+	"mailraft/internal/limit"
 	"mailraft/internal/mail/ops"
 )
 
@@ -288,5 +289,5 @@ func checkNextHop(h api.NextHop) error {
 	if h.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(h.CA)) {
 		return errors.New("ca: no PEM certificate found")
 	}
-	return checkRate(h.Rate)
+	return limit.ValidateRate(h.Rate)
 }

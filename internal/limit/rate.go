@@ -38,6 +38,14 @@ func ParseRate(text string) (Rate, error) {
 	return Rate{Count: n, Per: d}, nil
 }
 
+// ValidateRate checks the optional rate of an application or next hop.
+func ValidateRate(text string) error {
+	if rate, _ := ParseRate(text); text != "" && rate.IsZero() {
+		return fmt.Errorf("rate: %q is not a rate such as 30/1m; leave it empty for no limit", text)
+	}
+	return nil
+}
+
 // String formats r in the syntax accepted by [ParseRate].
 func (r Rate) String() string {
 	if r.IsZero() {

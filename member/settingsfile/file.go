@@ -20,6 +20,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/fsm/params"
 	"mailraft/fsm/tables"
+	"mailraft/internal/limit"
 )
 
 // maxSize is the size limit in bytes. The file and the commands that apply it
@@ -83,12 +84,13 @@ func validate(content []byte) error {
 		}
 	}
 	for _, x := range doc.NextHops {
-		if err := x.Validate(); err != nil {
+		if err := cmp.Or(x.Validate(), limit.ValidateRate(x.Rate)); err != nil {
 			return fmt.Errorf("next hop %s: %w", x.Address, err)
 		}
 	}
 	for _, x := range doc.Applications {
-		if _, err := x.Normalize(); err != nil {
+		_, invalid := x.Normalize()
+		if err := cmp.Or(invalid, limit.ValidateRate(x.Rate)); err != nil {
 			return fmt.Errorf("application %s: %w", x.Name, err)
 		}
 	}

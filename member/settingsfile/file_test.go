@@ -26,6 +26,8 @@ func TestCheck(t *testing.T) {
 		{`{"parameters": {"min-voters": "many"}}`, "min-voters"},
 		{`{"domains": [{"name": "*", "kind": "relay"}]}`, "domain *"},
 		{`{"next_hops": [{"address": "host"}]}`, "next hop host"},
+		{`{"next_hops": [{"address": "smtp://out.test:25", "rate": "fast"}]}`, "is not a rate"},
+		{`{"applications": [{"name": "shop", "rate": "60/h/member"}]}`, "application shop: rate"},
 		{`{"domains": [{"name": "*"}, {"name": "*"}]}`, "keep only one"},
 		{`{"databases": [{"name": "DB1"}, {"name": "db1"}]}`, "keep only one"},
 		{`{"databases": [{"name": "DB 1"}]}`, "invalid database name"},
