@@ -54,7 +54,7 @@ var controls = []control{
 		[]string{"TestMailOutlastsAFailureThatBlocksItsBounce"}, "mail fails although its bounce has no way out"},
 	{build.Edit{File: "deliver/attempt.go", Old: "if now >= j.Expires && outlastsExpiry(j, results) {", New: "if false {"},
 		[]string{"TestMailOutlastsAFailureThatBlocksItsBounce"}, "mail expires during a provider's outage"},
-	{build.Edit{File: "fsm/safetynet/expire.go", Old: "case t.IsKeptForSender(msg.Message):", New: "case false:"},
+	{build.Edit{File: "fsm/safetynet/expire.go", Old: "case t.IsKeptForSender(msg.Message),", New: "case false,"},
 		[]string{"TestUnreturnedMailIsKeptWhileTheStatusWarns"}, "mail is deleted although its sender was never told"},
 
 	// The rules for a Dovecot pair.

@@ -35,6 +35,7 @@ const (
 // An applicationSite is a relay whose administrator follows docs/standalone/applications.md.
 type applicationSite struct {
 	*relaySite
+	manual    *page.Page
 	publicKey string // for DKIM, in base64
 	posts     []post // guarded by mu
 }
@@ -81,7 +82,7 @@ func TestApplicationsGuide(t *testing.T) {
 	if !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(s.sent))) {
 		t.Errorf("the provider got mail for %q, want %q", got, s.sent)
 	}
-	s.CheckComplete("With the Helm chart") // lab/kubernetes runs that section
+	s.manual.CheckComplete("With the Helm chart") // lab/kubernetes runs that section
 }
 
 // install sets up the relay, with two more listeners for clients that don't log in.
@@ -92,8 +93,14 @@ func (s *applicationSite) install() {
 	s.installRelay()
 	runCommand(s.t, "ip", "addr", "add", stagingClient+"/32", "dev", "lo")
 
-	s.Page = page.Read(s.t, "standalone/applications").Replace("-g mailraft", "-g root", "198.51.100.25", mailboxHost)
-	s.play("Declare an application", nil)
+	s.manual = page.Read(s.t, "standalone/applications").Replace("-g mailraft", "-g root", "198.51.100.25", mailboxHost)
+	s.follow("Declare an application")
+}
+
+// follow runs all the commands in a section.
+func (s *applicationSite) follow(heading string) {
+	s.t.Helper()
+	s.at.run(strings.Join(s.manual.Section(heading), ""), nil)
 }
 
 // swaks sends a message through the first host without a login, and returns the dialogue.
@@ -133,7 +140,7 @@ func (s *applicationSite) awaitMail(to string) (text string) {
 }
 
 func (s *applicationSite) restrictStaging() {
-	s.play("Keep staging from mailing customers", nil)
+	s.follow("Keep staging from mailing customers")
 	for _, c := range []struct{ from, to, want string }{
 		{"ci@staging.example.org", "customer@example.com", "550 5.7.1"},
 		{"<>", "customer@example.com", "550 5.7.1"},
@@ -150,7 +157,7 @@ func (s *applicationSite) restrictStaging() {
 
 func (s *applicationSite) holdStaging() {
 	// The guide's rate only lets this member send the first of these.
-	s.play("Limit the rate", nil)
+	s.follow("Limit the rate")
 	for range 3 {
 		s.sendAsStaging("flood@qa.example.org")
 	}
@@ -160,32 +167,32 @@ func (s *applicationSite) holdStaging() {
 	s.awaitOutput("mailraft queue list --by application", `staging 2 `)
 
 	// Without the rate, only the suspension holds them, and the new message too.
-	s.at.run(s.Block("queue suspend"), nil)
+	s.at.run(s.manual.Block("queue suspend"), nil)
 	s.at.sh("mailraft directory application set staging --rate ''")
 	s.sendAsStaging("flood@qa.example.org")
 	s.sendAsShop(s.hosts[0], "ben@example.com")
 	s.awaitMail("ben@example.com")
 	s.awaitOutput("mailraft queue list --by application", `staging 3 `)
 
-	s.at.run(s.Block("queue resume"), nil)
+	s.at.run(s.manual.Block("queue resume"), nil)
 	s.sendAsStaging("tester@qa.example.org")
 	s.awaitMail("tester@qa.example.org")
 }
 
 // installSecret runs the block that generates a file, and then configures it on each host.
 func (s *applicationSite) installSecret(file, generate, section string) {
-	s.at.sh("cd " + s.files + "\n" + s.Block(generate))
-	install := s.Block("-g root " + file)
+	s.at.sh("cd " + s.files + "\n" + s.manual.Block(generate))
+	install := s.manual.Block("-g root " + file)
 	for _, h := range s.hosts {
-		s.reconfigure(h, s.Block(section), fmt.Sprintf("cd %s && cp %s/%s . && %s", h.dir, s.files, file, install))
+		s.reconfigure(h, s.manual.Block(section), fmt.Sprintf("cd %s && cp %s/%s . && %s", h.dir, s.files, file, install))
 	}
 	s.awaitHealthy()
 }
 
 func (s *applicationSite) signMail() {
-	s.play("Remove and add header fields", nil)
+	s.follow("Remove and add header fields")
 	s.installSecret("dkim.pem", "openssl genpkey", "[[deliver.dkim]]")
-	record := strings.ReplaceAll(s.at.run(s.Block("dkim-record"), nil), `" "`, "")
+	record := strings.ReplaceAll(s.at.run(s.manual.Block("dkim-record"), nil), `" "`, "")
 	key := regexp.MustCompile(`relay\._domainkey\.example\.org\. TXT "v=DKIM1; k=rsa; p=(\S+)"`).FindStringSubmatch(record)
 	if key == nil {
 		s.t.Fatalf("no DNS record in:\n%s", record)
@@ -235,7 +242,7 @@ func (s *applicationSite) checkShopMail(text string) {
 // resendMail expects signatures even on the mail that was first sent without one.
 func (s *applicationSite) resendMail() {
 	s.awaitOutput("mailraft status", "The queue is empty")
-	s.play("Resend mail that the provider lost", nil)
+	s.follow("Resend mail that the provider lost")
 	for _, to := range []string{"anna@example.com", "ben@example.com", "carla@example.com"} {
 		s.checkShopMail(s.awaitMail(to))
 	}
@@ -256,7 +263,7 @@ func (s *applicationSite) postBounce() {
 	s.installSecret("shop.webhook", "openssl rand", "[deliver.webhook.shop]")
 
 	victim := s.hosts[0]
-	victim.run(s.Block("--webhook shop"), nil)
+	victim.run(s.manual.Block("--webhook shop"), nil)
 	reply := s.sendAsShop(victim, unknownCustomer)
 	s.awaitOutput("mailraft queue list --by error", "the webhook returned HTTP status")
 	s.sendAsShop(victim, "fatima@example.com") // mail doesn't wait for the webhook
@@ -302,7 +309,7 @@ func verifyPost(p post, secretFile string) error {
 
 // startReceiver runs the guide's receiver until the test ends.
 func (s *applicationSite) startReceiver() {
-	writeText(s.t, s.files+"/receiver.py", s.Block("class Receiver"), 0o644)
+	writeText(s.t, s.files+"/receiver.py", s.manual.Block("class Receiver"), 0o644)
 	cmd := exec.CommandContext(s.t.Context(), "sh", "-c", "exec "+debianPython+" receiver.py shop.webhook > receiver.log 2>&1")
 	cmd.Dir = s.files
 	s.must(cmd.Start())
@@ -312,7 +319,7 @@ func (s *applicationSite) startReceiver() {
 // awaitEvent follows "Retry stuck events" until the receiver has printed an event.
 func (s *applicationSite) awaitEvent(id string) {
 	s.t.Helper()
-	s.awaitOutput("set +e\n"+s.Block("queue retry")+"cat "+s.files+"/receiver.log", id+" "+unknownCustomer+" failed 5.1.1")
+	s.awaitOutput("set +e\n"+s.manual.Block("queue retry")+"cat "+s.files+"/receiver.log", id+" "+unknownCustomer+" failed 5.1.1")
 }
 
 // checkEvent compares an event with the guide's example. reply is the 250 for its message.
@@ -323,7 +330,7 @@ func (s *applicationSite) checkEvent(body []byte, reply string) {
 		Data      map[string]any
 	}
 	s.must(json.Unmarshal(body, &got))
-	s.must(json.Unmarshal([]byte(s.Block("message.failed")), &want))
+	s.must(json.Unmarshal([]byte(s.manual.Block("message.failed")), &want))
 
 	want.Data["id"] = regexp.MustCompile(`\w{24}`).FindString(reply)
 	if got.Type != want.Type || got.Timestamp.IsZero() || !reflect.DeepEqual(got.Data, want.Data) {
@@ -363,7 +370,7 @@ func (s *applicationSite) checkForgeries(p post) {
 func (s *applicationSite) rotateSecret() {
 	for _, h := range s.hosts {
 		h.sh(fmt.Sprintf("cd %s\ntest -e new.webhook || %scat new.webhook >> /etc/mailraft/shop.webhook",
-			s.files, strings.Replace(s.Block("openssl rand"), "shop.webhook", "new.webhook", 1)))
+			s.files, strings.Replace(s.manual.Block("openssl rand"), "shop.webhook", "new.webhook", 1)))
 	}
 	id := regexp.MustCompile(`\w{24}`).FindString(s.sendAsShop(s.at, unknownCustomer))
 	retry(s.t, func() error {
