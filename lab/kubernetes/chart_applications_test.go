@@ -60,6 +60,7 @@ func testApplicationRefusals(t *testing.T) {
 		signingKey:                                                      noGrant,
 		signingKey + app("senders: []"):                                 noGrant,
 		signingKey + "relayNetworks: [10.1.2.0/24]":                     noGrant,
+		signingKey + grant + hop("fallback: 'smtp://b'"):                "smtp://b until it's listed",
 		signingKey + grant + route + "}":                                "mx:a.test until it's listed",
 		signingKey + grant + route + ", next_hops: [{address: 'mx:'}]}": accepted,
 
@@ -99,7 +100,6 @@ func testSigningHops(t *testing.T) {
 	for _, tt := range []struct{ settings, others, want string }{
 		{"", "", "smtp://a:25[example.org]"},
 		{"dkim: []", "", "smtp://a:25[]"},
-		{"fallback: 'smtp://b'", "", "smtp://a:25[example.org] smtp://b[example.org]"},
 		{"fallback: 'smtps://B#x'", "{address: 'smtps://b:465#x'}", "smtps://b:465#x[example.org] smtp://a:25[example.org]"},
 		{"fallback: 'smtp://b:25'", "{address: 'smtp://b', dkim: []}", "smtp://b[] smtp://a:25[example.org]"},
 		{"", "{address: 'lmtp://b:24'}, {address: 'mx:'}", "lmtp://b:24[] mx:[example.org] smtp://a:25[example.org]"},

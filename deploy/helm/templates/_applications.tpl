@@ -8,25 +8,12 @@
 {{- regexReplaceAll "^(?:(smtp://.*):25|(smtps://.*):465)(#|$)" (lower .) "${1}${2}${3}" }}
 {{- end }}
 
-{{/*
-The next hops in .hops as JSON, with the domains of .keys for each one that relays and has no dkim list of
-its own. A fallback uses its own settings, so it gets an entry if it has none.
-*/}}
+{{/* The next hops in .hops as JSON, with the domains of .keys for each one that relays and has no dkim list of its own. */}}
 {{- define "mailraft.signingHops" -}}
 {{- $domains := list }}
 {{- range .keys }}{{ $domains = append $domains .domain }}{{ end }}
 
 {{- $hops := deepCopy .hops }}
-{{- $listed := list }}
-{{- range .hops }}{{ $listed = append $listed (include "mailraft.hopKey" (get . "address")) }}{{ end }}
-{{- range .hops }}
-  {{- $key := include "mailraft.hopKey" (get . "fallback") }}
-  {{- if and $key (not (has $key $listed)) }}
-    {{- $hops = append $hops (dict "address" .fallback) }}
-    {{- $listed = append $listed $key }}
-  {{- end }}
-{{- end }}
-
 {{- range $hops }}
   {{- if not (or (hasKey . "dkim") (hasPrefix "lmtp" (get . "address"))) }}{{ $_ := set . "dkim" $domains }}{{ end }}
 {{- end }}
@@ -91,13 +78,16 @@ its own. A fallback uses its own settings, so it gets an entry if it has none.
       "give an application senders in settings.applications, or set rewriteSender") }}
   {{- end }}
 
+  {{- $used := list }}
+  {{- range $settings.next_hops }}{{ $used = append $used (get . "fallback") }}{{ end }}
   {{- range $domain := $settings.domains }}
-    {{- range append ($domain.sender_routes | default list) $domain }}
-      {{- $key := include "mailraft.hopKey" (get . "next_hop") }}
-      {{- $isShared := and (hasPrefix "mx:" $key) (has "mx:" $listed) }}
-      {{- if and $key (not (has $key $listed)) (not $isShared) }}
-        {{- fail (print "dkim can't sign the mail for " (regexReplaceAll "//.*@" .next_hop "//") " until it's listed in settings.next_hops") }}
-      {{- end }}
+    {{- range append ($domain.sender_routes | default list) $domain }}{{ $used = append $used (get . "next_hop") }}{{ end }}
+  {{- end }}
+  {{- range compact $used }}
+    {{- $key := include "mailraft.hopKey" . }}
+    {{- $isShared := and (hasPrefix "mx:" $key) (has "mx:" $listed) }}
+    {{- if and (not (has $key $listed)) (not $isShared) }}
+      {{- fail (print "dkim can't sign the mail for " (regexReplaceAll "//.*@" . "//") " until it's listed in settings.next_hops") }}
     {{- end }}
   {{- end }}
 {{- end }}

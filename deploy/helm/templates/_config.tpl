@@ -72,7 +72,7 @@ tls-key = "/secrets/client-cert/tls.key"
 [[deliver.dkim]]
 domain = {{ toJson .domain }}
 selector = {{ toJson .selector }}
-key-file = "/secrets/{{ include "mailraft.volumeName" (list "dkim" .domain) }}/key"
+key-file = "/secrets/{{ include "mailraft.volumeName" (list "dkim" (print .selector "._domainkey." .domain)) }}/key"
 {{- end }}
 
 {{- range $name, $webhook := .Values.webhooks }}

@@ -3,7 +3,7 @@
 {{- $secrets := dict "join" .Values.joinSecret "tls" .Values.tlsSecret "users" .Values.usersSecret "smarthost" $smarthostSecret }}
 {{- $_ := set $secrets "client-cert" .Values.smarthost.clientCertSecret }}
 {{- range .Values.dkim }}
-  {{- $_ := set $secrets (include "mailraft.volumeName" (list "dkim" .domain)) .secret }}
+  {{- $_ := set $secrets (include "mailraft.volumeName" (list "dkim" (print .selector "._domainkey." .domain))) .secret }}
 {{- end }}
 {{- range $name, $webhook := .Values.webhooks }}
   {{- $_ := set $secrets (include "mailraft.volumeName" (list "webhook" $name)) $webhook.secret }}
