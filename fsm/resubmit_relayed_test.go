@@ -316,3 +316,24 @@ func TestResendInFormat1(t *testing.T) {
 	n.resend(command.RequestAdd{Bounced: true})
 	n.resend(command.RequestAdd{}, resentA)
 }
+
+func TestResentCopyOutlastsAnEarlierOneThatFailed(t *testing.T) {
+	n := newResendFixture(t)
+	n.run("configure safety-net-hold-time=1h")
+	n.submit("A", "shop", "to=a@far.example")
+	n.drive(0)
+	n.run("advance 50m")
+	n.resend(command.RequestAdd{}, resentA)
+	n.run("report m1 A-again1 0=failed", "advance 20m", "until expire") // only A expires
+
+	for _, want := range []int{1, 0} {
+		id, _ := n.add(command.RequestAdd{Bounced: true})
+		n.run("until resubmit " + number(id))
+		n.drive(0)
+		if sent := n.request(number(id)).Counts.Sent; int(sent) != want {
+			t.Errorf("request %d sent %d messages, want %d", id, sent, want)
+		}
+		n.run("dump all") // names the new copy
+		n.must(command.KindPurge, command.Purge{IDs: []mail.ID{n.id("A-again2")}})
+	}
+}

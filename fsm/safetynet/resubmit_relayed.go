@@ -66,7 +66,18 @@ func (d *decider) selectRelayed(c *choice) {
 
 // recordsResend reports whether m is the only record that a message which is still
 // stored has been resent. Without it, repeating the request would send a duplicate.
+// That message is m's original, or an earlier copy of it that failed.
 func recordsResend(t tables.Tables, m *tables.Message) bool {
 	isResent := func(rc tables.Recipient) bool { return rc.MayResend && rc.State == tables.Relayed }
-	return m.Request != 0 && slices.ContainsFunc(m.Recipients, isResent) && t.Has(tables.Tab(tables.TabMessage).ID(m.Origin))
+	if m.Request == 0 || !slices.ContainsFunc(m.Recipients, isResent) {
+		return false
+	}
+
+	hasFailed := func(rc tables.Recipient) bool { return rc.MayResend && rc.State != tables.Relayed }
+	for other := range t.Resubmissions(m.Origin) {
+		if other.Request < m.Request && slices.ContainsFunc(other.Recipients, hasFailed) {
+			return true
+		}
+	}
+	return t.Has(tables.Tab(tables.TabMessage).ID(m.Origin))
 }
