@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"testing"
 
+	"mailraft/member/config"
 	"mailraft/member/datadir"
 )
 
@@ -95,4 +97,20 @@ func TestConfigCheckFollowsConfigFile(t *testing.T) {
 
 	h.writeConfig(path, text)
 	expect("corrected but not loaded", "rejected")
+}
+
+func TestConfigCheckNeedsUsableSecrets(t *testing.T) {
+	h := newTestBoundary(t, 1)
+	secret := filepath.Join(t.TempDir(), "secret")
+	h.stop(0)
+	h.configs[0].Deliver.Webhooks = map[string]config.Webhook{"shop": {URL: "https://shop.test/", SecretFile: secret}}
+	h.start(0)
+	if got := h.checkConfig(0, "" /* query */); got != "rejected" {
+		t.Errorf("without the secret: got %s", got)
+	}
+
+	h.writeConfig(secret, "whsec_"+strings.Repeat("c2VjcmV0", 5))
+	if got := h.checkConfig(0, "" /* query */); got != "ok" {
+		t.Errorf("with the secret: got %s", got)
+	}
 }

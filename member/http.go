@@ -62,9 +62,9 @@ func (m *Member) healthHandler(s *admin.Server) http.Handler {
 	return mux
 }
 
-// serveConfigCheck responds with 503 if the configuration file was rejected, or
-// the settings file isn't in force. If waiting may help, it sets Retry-After. The
-// port is unauthenticated, so it leaves the details to the status.
+// serveConfigCheck responds with 503 if the configuration file was rejected or names
+// an unusable secret, or the settings file isn't in force. If waiting may help, it sets
+// Retry-After. The port is unauthenticated, so it leaves the details to the status.
 //
 // Kubernetes takes a while to update the settings file, so a client can pass the
 // SHA-256 digest that it expects in the "settings" parameter.
@@ -79,6 +79,8 @@ func (m *Member) serveConfigCheck(w http.ResponseWriter, req *http.Request) {
 	switch {
 	case datadir.CheckConfigFile(&m.cfg, m.id).Kind != "" || m.checkReload() != nil:
 		problem = "the configuration file was rejected"
+	case m.cfg.Deliver.Check() != nil:
+		problem = "a password, key or secret for delivery cannot be used"
 	case own == expected && m.checkSettingsFile() != nil:
 		problem = "the settings file was rejected"
 	case own != expected || m.cfg.SettingsFile != "" && own != inForce:
