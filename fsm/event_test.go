@@ -100,7 +100,7 @@ func TestEventsCauseNoQueuePressure(t *testing.T) {
 	for _, step := range []command.Kind{command.KindMemberDown, command.KindTakeover} {
 		m.must(step, command.MemberChange{Member: m1})
 		v := m.f.View()
-		if all, limited := v.CountActive(100), v.CountActive(1); all != 2 || limited != 1 {
+		if all, limited := v.CountActiveMail(100), v.CountActiveMail(1); all != 2 || limited != 1 {
 			t.Errorf("after command %d: counted %d, and %d with a limit of 1, want 2 and 1", step, all, limited)
 		}
 		v.Close()

@@ -192,7 +192,7 @@ var importTable = []struct {
 		pkg: "member/settingsfile",
 		only: []string{
 			"admin/api", "cluster/link", "cluster/pki", "fsm/failover", "fsm/params", "fsm/tables",
-			"internal/await", "internal/mail", "internal/phrase",
+			"internal/await", "internal/limit", "internal/mail", "internal/phrase",
 		},
 		why: "decides which file to apply, and leaves the planning to admin",
 	},
