@@ -52,7 +52,7 @@ test:
 # Many of them wait for timers, so we run more packages at once than there are CPUs.
 ## Run only the tests that "go test -short" skips or cuts down, outside mailhost.
 test-long:
-	go test -vet=off -p 4 $$(go -C lab run ./longtests | grep -v '^./mailhost/')
+	go test -vet=off -p 4 -timeout 30m $$(go -C lab run ./longtests | grep -v '^./mailhost/')
 
 ## Run the same for mailhost.
 pair-test-long:

@@ -63,7 +63,7 @@ func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (
 	case t.IsKeptForSender(m):
 		return "it has failed, and its sender may not have been told", true
 	case recordsResend(t, m):
-		return "it shows that its original has been resent; purge that first", true
+		return "it shows that its original or an earlier copy has been resent; purge that first", true
 	case slices.ContainsFunc(m.Recipients, isFailedResubmission) && !isDismissed(t, m.Request):
 		return "it is missing from a mailbox because resubmission failed", true
 	}

@@ -72,6 +72,9 @@ func recordsResend(t tables.Tables, m *tables.Message) bool {
 	if m.Request == 0 || !slices.ContainsFunc(m.Recipients, isResent) {
 		return false
 	}
+	if t.Has(tables.Tab(tables.TabMessage).ID(m.Origin)) {
+		return true
+	}
 
 	hasFailed := func(rc tables.Recipient) bool { return rc.MayResend && rc.State != tables.Relayed }
 	for other := range t.Resubmissions(m.Origin) {
@@ -79,5 +82,5 @@ func recordsResend(t tables.Tables, m *tables.Message) bool {
 			return true
 		}
 	}
-	return t.Has(tables.Tab(tables.TabMessage).ID(m.Origin))
+	return false
 }

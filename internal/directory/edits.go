@@ -88,7 +88,7 @@ func checkAddedField(field string) error {
 	case strings.TrimSpace(value) == "" || len(field) > mail.MaxLineLength || !isPrintable(field):
 		return fmt.Errorf(`%q is not "NAME: VALUE" in at most %d printable ASCII characters`, field, mail.MaxLineLength)
 	case strings.EqualFold(name, "Received"):
-		return errors.New("Received cannot be replaced, because it's used to detect mail loops")
+		return errors.New("the Received field cannot be replaced, because it's used to detect mail loops")
 	}
 	return checkFieldName(name)
 }
