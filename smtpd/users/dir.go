@@ -58,6 +58,21 @@ func readPasswordFile(path string) ([]byte, error) {
 	return os.ReadFile(path)
 }
 
+// parsePassword returns the password in a file. It has to be the only line, or a stray
+// certificate would be a user with a well-known password.
+func parsePassword(text []byte) (password string, isValid bool) {
+	line, rest, _ := strings.Cut(string(text), "\n")
+	password = strings.TrimSuffix(line, "\r")
+	return password, password != "" && len(password) <= maxPassword && strings.TrimSpace(rest) == ""
+}
+
+// hasSamePassword reports whether the file in dir that e came from still has its password.
+func hasSamePassword(dir string, e entry) bool {
+	text, err := readPasswordFile(filepath.Join(dir, e.user.Name))
+	password, isValid := parsePassword(text)
+	return err == nil && isValid && e.hash.Matches(password)
+}
+
 // skippedFiles holds the entries of a directory that didn't yield a user.
 type skippedFiles struct {
 	reasons    map[string]string // by name
@@ -85,8 +100,7 @@ func readDir(dir string) (entries []entry, skipped skippedFiles, err error) {
 	for _, path := range paths {
 		text, err := readPasswordFile(path)
 		name := filepath.Base(path)
-		line, rest, _ := strings.Cut(string(text), "\n")
-		password := strings.TrimSuffix(line, "\r")
+		password, isValid := parsePassword(text)
 		switch {
 		case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE): // says nothing about this file
 			return nil, skipped, fmt.Errorf("read users: %w", err)
@@ -95,8 +109,7 @@ func readDir(dir string) (entries []entry, skipped skippedFiles, err error) {
 		case err != nil:
 			skipped.reasons[name] = fmt.Sprintf("%s cannot log in: %v; make it a file that mailraft can read, or remove it", name, err)
 			skipped.unreadable = append(skipped.unreadable, path)
-		// A stray certificate would otherwise be a user with a well-known password.
-		case password == "" || len(password) > maxPassword || strings.TrimSpace(rest) != "":
+		case !isValid:
 			const text = "%s cannot log in, because its file must be a single line with a password of 1 to %d bytes"
 			skipped.reasons[name] = fmt.Sprintf(text, name, maxPassword)
 		default:

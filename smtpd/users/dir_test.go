@@ -214,3 +214,28 @@ func TestCheckFailsIfNoPasswordFileIsReadable(t *testing.T) {
 		t.Errorf("got %v, empty: %t", f.Check(), f.IsEmpty())
 	}
 }
+
+func TestKnownClientOnlyReadsItsOwnFile(t *testing.T) {
+	dir := t.TempDir()
+	mountSecret(t, dir, map[string]string{"anna": "one", "bob": "two"})
+	f := NewDir(dir, hclog.NewNullLogger())
+	logIn := func(password string) (User, error) {
+		return f.Authenticate(t.Context(), Login{Name: "anna", Password: password, Known: true})
+	}
+	expectLogin(t, f, "anna", "one", nil)
+
+	mountSecret(t, dir, map[string]string{"anna": "one", "bob": "two", "carl": "three"})
+	user, err := logIn("one")
+	if err != nil || user.Recheck(t.Context()) != nil || len(f.entries) != 2 {
+		t.Fatalf("got %v after loading %d users, want a login without a reload", err, len(f.entries))
+	}
+
+	for _, changed := range []map[string]string{{"anna": "new"}, {"anna": "one\nand more"}, {"bob": "two"}} {
+		mountSecret(t, dir, map[string]string{"anna": "one"})
+		expectLogin(t, f, "anna", "one", nil)
+		mountSecret(t, dir, changed)
+		if _, err := logIn("one"); !errors.Is(err, ErrDenied) || user.Recheck(t.Context()) == nil {
+			t.Errorf("%q: the old password still works: %v", changed, err)
+		}
+	}
+}

@@ -105,6 +105,7 @@ type File struct {
 	// core and a lot of memory. knownHashSlots is a separate pool for known
 	// clients (Login.Known), so that password guessing can't delay them.
 	hashSlots, knownHashSlots *semaphore.Weighted
+	verified                  sync.Map // verifiedPassword by name
 
 	mu           sync.Mutex
 	networkLocks map[netip.Prefix]*networkLock // networks with a login in progress
@@ -193,6 +194,7 @@ func (f *File) read() (err error) {
 	}
 	slices.SortFunc(list, func(a, b entry) int { return strings.Compare(a.user.Name, b.user.Name) })
 	f.entries, f.skipped = list, skipped
+	f.verified.Clear()
 
 	for _, path := range f.paths() {
 		if info, err := os.Stat(path); err == nil && !info.IsDir() && info.Mode().Perm()&0o007 != 0 {
@@ -239,6 +241,15 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 		return User{}, ErrDenied
 	}
 
+	if v, ok := f.findVerified(l); ok {
+		if v.matches(l) {
+			return f.logIn(v.entry), nil
+		}
+		// A wrong guess costs a hash as usual, and counts even if we're too busy for one.
+		_, _ = f.matchPassword(ctx, l, v.entry.hash)
+		return User{}, ErrDenied
+	}
+
 	e, exists := findEntry(f.currentEntries(), l.Name)
 	matches, err := f.matchPassword(ctx, l, e.hash) // even if the user doesn't exist, in which case e is a decoy
 	if err != nil {
@@ -247,17 +258,31 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	if !matches || !exists {
 		return User{}, ErrDenied
 	}
+	f.verified.Store(l.Name, verifiedPassword{entry: e, digest: digestOf(l)})
+	return f.logIn(e), nil
+}
 
+// logIn returns e's user. Any change to the entry, including its senders,
+// invalidates the login.
+func (f *File) logIn(e entry) User {
 	user := e.user
-	// Any change to the user's entry, including its senders, invalidates the login.
 	user.Recheck = func(context.Context) error {
-		current, exists := findEntry(f.currentEntries(), l.Name)
-		if !exists || !reflect.DeepEqual(current, e) {
+		if !f.isCurrent(e) {
 			return ErrDenied
 		}
 		return nil
 	}
-	return user, nil
+	return user
+}
+
+// isCurrent reports whether e is still in effect. It's called for each message, so
+// it only looks at the rest of a directory if the user's own file has changed.
+func (f *File) isCurrent(e entry) bool {
+	if f.isDir && hasSamePassword(f.path, e) {
+		return true
+	}
+	current, exists := findEntry(f.currentEntries(), e.user.Name)
+	return exists && reflect.DeepEqual(current, e)
 }
 
 // matchPassword waits for a hash slot, then reports whether l.Password matches

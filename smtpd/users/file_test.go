@@ -318,3 +318,37 @@ func TestNewFileIsReadableByGroupOfDirectory(t *testing.T) {
 		}
 	}
 }
+
+func TestKnownClientSkipsTheHashUntilThePasswordChanges(t *testing.T) {
+	path := newFile(t)
+	f, _ := openFile(t, path)
+	noHash, cancel := context.WithCancel(t.Context()) // a login that needs a hash fails with ErrBusy
+	cancel()
+	expect := func(name, password string, isKnown bool, want error) {
+		t.Helper()
+		if _, err := f.Authenticate(noHash, Login{Name: name, Password: password, Known: isKnown}); !errors.Is(err, want) {
+			t.Errorf("%s with %q, known=%t: got %v, want %v", name, password, isKnown, err, want)
+		}
+	}
+
+	expect("anna", "one", true, ErrBusy)
+	expectLogin(t, f, "anna", "one", nil)
+	expect("anna", "one", true, nil)
+	expect("anna", "one", false, ErrBusy)
+	expect("anna", "two", true, ErrDenied)                                   // so that it's counted
+	for _, name := range []string{"bob", "carol", "dave", "erin", "frank"} { // some have anna as their decoy
+		expect(name, "one", true, ErrBusy)
+	}
+
+	if err := SetPassword(path, "anna", "new"); err != nil {
+		t.Fatal(err)
+	}
+	expect("anna", "one", true, ErrBusy)
+	expectLogin(t, f, "anna", "new", nil)
+	expect("anna", "one", true, ErrDenied)
+
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	expect("anna", "new", true, ErrBusy)
+}
