@@ -29,13 +29,14 @@ type Writer struct {
 	// along with the running totals.
 	sum     hash.Hash
 	trailer Trailer
+	chunk   []byte // buffer for writeChunks
 	err     error
 }
 
 // NewWriter returns a Writer for out, and writes the file signature and header.
 // Any error is reported by Err and Close.
 func NewWriter(out io.Writer, h Header) *Writer {
-	w := &Writer{out: out, sum: sha256.New()}
+	w := &Writer{out: out, sum: sha256.New(), chunk: make([]byte, maxPayloadSize)}
 	w.write([]byte(magic))
 	w.writeJSON(kindHeader, h)
 	return w
@@ -72,11 +73,10 @@ func (w *Writer) writeJSON(k kind, v any) {
 // writeChunks copies r into records of kind k and returns the number of bytes
 // copied. It only returns errors from r. Write errors are stored in w.err.
 func (w *Writer) writeChunks(k kind, r io.Reader) (n int64, readErr error) {
-	buf := make([]byte, maxPayloadSize)
 	for w.err == nil {
-		m, err := io.ReadFull(r, buf)
+		m, err := io.ReadFull(r, w.chunk)
 		if m > 0 {
-			w.writeRecord(k, buf[:m])
+			w.writeRecord(k, w.chunk[:m])
 			n += int64(m)
 		}
 		switch err {
