@@ -179,9 +179,12 @@ func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 // for DetourCause.
 func (q *Queue) takeDetour(d *deliver.Deliverer, to deliver.DestinationStatus) {
 	key := to.Key
-	v := q.State.View()
-	addr, ids := detourCandidates(v, q.Self, key)
-	v.Close()
+	candidates := func(limit int) (directory.Addr, []mail.ID) {
+		v := q.State.View()
+		defer v.Close()
+		return detourCandidates(v, q.Self, key, limit)
+	}
+	addr, ids := candidates(1) // usually nobody can help, so don't read the whole queue yet
 	// Even with no mail to move, keep probing while a detour is recorded, so
 	// that it's cleared once we can reach the destination again.
 	if len(ids) == 0 && q.DetourCause(key) == nil {
@@ -198,7 +201,11 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, to deliver.DestinationStatus) {
 		d.CloseCircuit(key) // the detour is ending because our own probe passed
 	}
 	q.detourCauses.Store(key, cause)
-	if cause == nil || len(ids) == 0 {
+	if cause == nil {
+		return
+	}
+	current, ids := candidates(maxDetourMessages)
+	if current != addr || len(ids) == 0 {
 		return
 	}
 	q.Logger.Warn("cannot use destination, handing its mail over to other members", "destination", key, "error", cause)
@@ -209,16 +216,16 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, to deliver.DestinationStatus) {
 	}
 }
 
-// detourCandidates returns a destination's current address and the queued
-// messages that are eligible for a detour.
-func detourCandidates(v *tables.View, self mail.MemberID, key mail.QueueKey) (addr directory.Addr, ids []mail.ID) {
+// detourCandidates returns a destination's current address and up to total
+// queued messages that are eligible for a detour.
+func detourCandidates(v *tables.View, self mail.MemberID, key mail.QueueKey, total int) (addr directory.Addr, ids []mail.ID) {
 	to, _ := ResolveDestination(v, key)
 	now := v.Applied().Time
 	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourCooldown }
 	lanes := slices.DeleteFunc(v.LanesOf(self, key), func(l tables.Lane) bool { return v.Settings().HoldsApplication(l.Application) })
 	for _, lane := range lanes {
 		// Each lane gets its share, so that a flood doesn't keep the others here.
-		limit := min(maxDetourMessages, len(ids)+max(1, maxDetourMessages/len(lanes)))
+		limit := min(total, len(ids)+max(1, total/len(lanes)))
 		for entry := range v.LaneEntries(self, lane, 0 /* from */) {
 			if entry.Next.Sub(now) > detourLookahead || len(ids) == limit {
 				break

@@ -199,7 +199,7 @@ func TestDetourTakesEveryLaneThatIsNotSuspended(t *testing.T) {
 
 	v := b.View()
 	defer v.Close()
-	if _, got := detourCandidates(v, admintest.M1, limitedHop.Queue()); !slices.Equal(got, want) {
+	if _, got := detourCandidates(v, admintest.M1, limitedHop.Queue(), maxDetourMessages); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
