@@ -16,6 +16,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/sync/singleflight"
+
+	"mailraft/internal/platform"
 )
 
 // This file health-checks the members and relays sessions to them.
@@ -193,6 +195,7 @@ func (sess *session) copyBytes(dst, src *net.TCPConn) {
 	buffer := make([]byte, 16<<10)
 	for {
 		n, readErr := src.Read(buffer)
+		platform.Acknowledge(src) // we can't tell whether a reply will follow, and the peer may be waiting for the ACK
 		sess.recordActivity()
 		_ = dst.SetWriteDeadline(time.Now().Add(stallTimeout))
 		if _, err := dst.Write(buffer[:n]); err != nil || readErr != nil {

@@ -44,6 +44,9 @@ func EraseRange(f *os.File, offset, length int64) error {
 // AdviseRandomAccess is a no-op on macOS. On Linux, it disables readahead.
 func AdviseRandomAccess(uintptr) {}
 
+// Acknowledge is a no-op on macOS. On Linux, it sends a delayed ACK now.
+func Acknowledge(syscall.Conn) {}
+
 // StartServer starts cmd in its own process group, so that Ctrl-C doesn't reach
 // it directly. macOS has no parent-death signal, so the server keeps running if
 // this process is killed.

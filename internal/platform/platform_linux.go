@@ -46,6 +46,13 @@ func EraseRange(f *os.File, offset, length int64) error {
 // AdviseRandomAccess disables readahead for a file, on a best-effort basis.
 func AdviseRandomAccess(fd uintptr) { _ = unix.Fadvise(int(fd), 0, 0, unix.FADV_RANDOM) }
 
+// Acknowledge sends a TCP connection's delayed ACK now, on a best-effort basis.
+func Acknowledge(conn syscall.Conn) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1) })
+	}
+}
+
 // StartServer starts cmd in its own process group, so that Ctrl-C doesn't reach
 // it directly. The server receives SIGTERM if this process dies.
 func StartServer(cmd *exec.Cmd) error {
