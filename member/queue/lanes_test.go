@@ -202,6 +202,9 @@ func TestDetourTakesEveryLaneThatIsNotSuspended(t *testing.T) {
 	if _, got := detourCandidates(v, admintest.M1, limitedHop.Queue(), maxDetourMessages); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
+	if _, got := detourCandidates(v, admintest.M1, limitedHop.Queue(), 1); !slices.Equal(got, want[:1]) {
+		t.Errorf("with a limit of 1: got %v, want %v", got, want[:1])
+	}
 }
 
 func TestFailoverRetriesEveryLaneAndRestoresSuspendedMail(t *testing.T) {

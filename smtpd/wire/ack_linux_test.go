@@ -40,7 +40,7 @@ func TestInputWithoutAReplyIsAcknowledged(t *testing.T) {
 	for range rounds {
 		for range 3 { // a dialogue makes the kernel delay its ACKs
 			send()
-			_, writeErr := socket.Write([]byte("y"))
+			_, writeErr := c.stream.Write([]byte("y"))
 			_, readErr := client.Read(make([]byte, 1))
 			must(writeErr, readErr)
 		}

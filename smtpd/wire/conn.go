@@ -43,7 +43,7 @@ type Conn struct {
 
 	cfg               *Config
 	socket            net.Conn // underlying network connection
-	stream            net.Conn // what we read and write: the tls field after a handshake, otherwise socket
+	stream            net.Conn // what we read and write: the tls field after a handshake, otherwise socket in an ackingConn
 	tls               *tls.Conn
 	implicitTLS       bool // TLS starts before the greeting
 	expectProxyHeader bool // a PROXY header is required and hasn't been read yet
@@ -108,7 +108,7 @@ func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 	c := &Conn{
 		cfg:         cfg,
 		socket:      nc,
-		stream:      nc,
+		stream:      &ackingConn{Conn: nc},
 		implicitTLS: implicitTLS,
 		remote:      nc.RemoteAddr(),
 		local:       nc.LocalAddr(),

@@ -6,11 +6,9 @@ import (
 	"io"
 	"os"
 	"sync"
-	"syscall"
 	"time"
 
 	"mailraft/internal/mail/reply"
-	"mailraft/internal/platform"
 )
 
 // This file implements buffered, interruptible reads from the client. Every
@@ -97,9 +95,6 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	}
 
 	c.updateSlot(waitingFor) // startWaiting does this too, but it must be done before the client sees a reply
-	if socket, ok := c.socket.(syscall.Conn); ok && len(c.outbuf) == 0 {
-		platform.Acknowledge(socket) // no reply will carry the ACK, which the client may be waiting for
-	}
 	if err := c.flush(writeTimeout); err != nil {
 		c.readErr = err
 		return err

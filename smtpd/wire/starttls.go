@@ -39,7 +39,7 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 		return io.EOF
 	}
 
-	tc := tls.Server(c.socket, cfg)
+	tc := tls.Server(c.stream, cfg)
 	end := time.Now().Add(c.cfg.Timeouts.Handshake)
 	c.socket.SetWriteDeadline(end)
 	_ = c.startWaiting(end, phaseConnecting) // stopWaiting reports the same error
