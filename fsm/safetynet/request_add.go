@@ -78,6 +78,7 @@ func describeSelection(c command.RequestAdd) string {
 	if c.Unrestored != 0 {
 		text += fmt.Sprintf(" unrestored=%d", c.Unrestored)
 	}
+
 	for _, filter := range []struct{ name, value string }{
 		{"database", c.Database},
 		{"next-hop", c.Relay.NextHop.String()},

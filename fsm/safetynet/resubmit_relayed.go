@@ -36,6 +36,7 @@ func (d *decider) selectRelayed(c *choice) {
 	for _, i := range c.matchedIndexes {
 		rc := &c.message.Recipients[i]
 		to, _ := directory.Relocate(directory.ForResolved(routes, rc.IsSubaddress), rc.Address, rc.HasDomainRoute)
+
 		switch prior := c.prior.recipients[directory.AddressKey(rc.Address)]; {
 		case prior == resentByOtherRequest:
 			c.relaySkips.Resent++

@@ -60,10 +60,26 @@ var importTable = []struct {
 	{pkg: "cluster/link", not: []string{raft}, only: []string{"cluster/link", "cluster/port", "cluster/pki", "internal/await", "internal/mail"}, why: "does not interpret requests"},
 	{pkg: "cluster/transport", only: []string{"cluster/transport", "cluster/port", "cluster/pki", "internal/mail"}, why: "does not interpret the messages of Raft"},
 	{pkg: "cluster/replica", not: []string{raft}, only: []string{"cluster/replica", "cluster/port", "cluster/pki", "store/content", "internal/await", "internal/mail"}, why: "content is replicated outside of the log"},
-	{pkg: "smtpd", only: []string{"smtpd", "internal/await", "internal/directory", "internal/limit", "internal/files", "internal/metric", "internal/platform", "internal/mail"}, why: "needs only a queue that accepts messages"},
-	{pkg: "frontend", only: []string{"smtpd/ingress", "admin", "internal/limit", "internal/metric", "internal/platform", "internal/mail"}, why: "passes bytes, and has neither keys nor state"},
+	{
+		pkg: "smtpd",
+		only: []string{
+			"smtpd", "internal/await", "internal/directory", "internal/limit", "internal/files", "internal/metric",
+			"internal/platform", "internal/mail",
+		},
+		why: "needs only a queue that accepts messages",
+	},
+	{
+		pkg:  "frontend",
+		only: []string{"smtpd/ingress", "admin", "internal/limit", "internal/metric", "internal/platform", "internal/mail"},
+		why:  "passes bytes, and has neither keys nor state",
+	},
 	{pkg: "smtpd/users", not: []string{goSMTP}, only: []string{"internal/files"}, why: "checks passwords independently of SMTP"},
-	{pkg: "smtpd/wire", not: []string{goSMTP}, only: []string{"internal/limit", "internal/platform", "internal/mail"}, why: "processes the connection before the SMTP library"},
+	{
+		pkg:  "smtpd/wire",
+		not:  []string{goSMTP},
+		only: []string{"internal/limit", "internal/platform", "internal/mail"},
+		why:  "processes the connection before the SMTP library",
+	},
 	{pkg: "internal/limit", only: []string{"internal/mail"}, why: "does not interpret what it limits"},
 	{pkg: "internal/pressure", only: []string{"internal/mail"}, why: "computes levels; other packages measure and react"},
 	{pkg: "deliver", only: []string{"deliver", "internal/await", "internal/directory", "internal/limit", "internal/files", "internal/mail"}, why: "needs only a queue with due messages that accepts results"},
@@ -186,7 +202,14 @@ var importTable = []struct {
 	{pkg: "member/tracker", only: []string{"admin/view", "cluster", "member/datadir", "admin/api", "fsm/params", "fsm/tables", "store/tracking", "internal/await", "internal/directory", "internal/mail"}, why: "reads the state, and never changes it"},
 	{pkg: "member/report", only: []string{"admin/api", "admin/view", "cluster", "deliver", "fsm", "resubmit/activemanager", "smtpd", "store/content", "member/config", "member/peering", "member/queue", "internal"}, why: "describes the parts of a member, and changes nothing"},
 	{pkg: "member/rates", only: []string{"admin/api", "cluster", "deliver", "smtpd", "fsm/command", "fsm/tables", "internal/await", "internal/mail"}, why: "stores numbers that the member counts"},
-	{pkg: "member/queue", only: []string{"fsm", "cluster", "store/content", "deliver", "internal/await", "internal/directory", "internal/limit", "internal/pressure", "smtpd", "member/proposal", "internal/mail"}, why: "implements the interfaces of smtpd and deliver"},
+	{
+		pkg: "member/queue",
+		only: []string{
+			"fsm", "cluster", "store/content", "deliver", "internal/await", "internal/directory", "internal/limit",
+			"internal/pressure", "smtpd", "member/proposal", "internal/mail",
+		},
+		why: "implements the interfaces of smtpd and deliver",
+	},
 	{pkg: "member/copies", only: []string{"fsm", "cluster", "deliver", "resubmit/activemanager", "internal/directory", "internal/pressure", "internal/await", "internal/mail"}, why: "reports about copies, and changes nothing"},
 	{
 		pkg: "member/settingsfile",
