@@ -386,7 +386,7 @@ func (w *world) request(c command.RequestAdd) {
 		return
 	}
 	id, _ := strconv.ParseUint(a.Text, 10, 64)
-	for n := 0; w.do(command.KindAdvance, command.Advance{Request: id, Rows: 1 + w.rng.IntN(100)}).More; n++ {
+	for n := 0; w.do(command.KindAdvance, w.lookAhead(id, 1+w.rng.IntN(100))).More; n++ {
 		if n > 1000 {
 			w.t.Fatalf("entry %d: request %d never finished", len(w.log), id)
 		}

@@ -68,6 +68,8 @@ type Batch struct {
 	// Messages is the number of messages created. Retrying queued mail creates none.
 	Messages int
 	More     bool // the request is ready for another batch
+	// Searched is the time spent finding the first match, which says nothing about the load.
+	Searched time.Duration
 }
 
 // Requests gives a Driver access to the cluster's resubmit requests for one
@@ -79,7 +81,8 @@ type Requests interface {
 	// closed on any change to the replicated state, which may have added a
 	// request.
 	ListOpen() (list []Request, rate int, changed <-chan struct{})
-	// Advance processes a request's next batch, examining at most rows deliveries.
+	// Advance processes a request's next batch, examining at most rows deliveries
+	// from its next match on.
 	Advance(ctx context.Context, id uint64, rows int) (Batch, error)
 	// Suspend suspends a request because of back pressure if on is true.
 	// Otherwise it resumes a request that was suspended for that reason.
@@ -326,7 +329,7 @@ func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
 	start := time.Now()
 	p.stall = nil
 	batch, err := d.requests.Advance(ctx, q.ID, rows)
-	d.window.adjustForLatency(time.Since(start), time.Now())
+	d.window.adjustForLatency(time.Since(start)-batch.Searched, time.Now())
 	if isRejection(err) { // for example, the request no longer exists
 		d.log.Debug("resubmit batch rejected", "request", q.ID, "error", err)
 		p.notBefore = now.Add(maxBackoff)

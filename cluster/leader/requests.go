@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
@@ -65,13 +66,28 @@ func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan str
 }
 
 // Advance implements resubmit.Requests. It processes a request's next batch,
-// examining at most rows deliveries, and returns an error if the command can't
-// be committed or is rejected. The command lists the members that aren't
-// responding, so that it can avoid giving mail to a dead member that the state
-// still has marked as up.
+// examining at most rows deliveries from its next match on, and returns an error
+// if the command can't be committed or is rejected. The command lists the members
+// that aren't responding, so that it can avoid giving mail to a dead member that
+// the state still has marked as up.
 func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Batch, error) {
-	result, err := t.submitChecked(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Unresponsive()})
-	return resubmit.Batch{Messages: result.Count, More: result.More}, err
+	start := time.Now()
+	skip := t.findSkip(id)
+	searched := time.Since(start)
+
+	advance := command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Unresponsive(), Skip: skip}
+	result, err := t.submitChecked(ctx, command.KindAdvance, advance)
+	return resubmit.Batch{Messages: result.Count, More: result.More, Searched: searched}, err
+}
+
+func (t *Term) findSkip(id uint64) *command.Skip {
+	v := t.state.View()
+	defer v.Close()
+	r, ok := v.Request(id)
+	if !ok {
+		return nil
+	}
+	return safetynet.FindSkip(v.Tables, r, v.Applied().Time)
 }
 
 // Suspend implements resubmit.Requests. It suspends a request because of back

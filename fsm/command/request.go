@@ -50,6 +50,16 @@ type Advance struct {
 	// Unresponsive lists the members that aren't responding to the leader. A
 	// dead member can still be marked as up in the state for half a minute.
 	Unresponsive []mail.MemberID `cbor:"3,keyasint,omitempty"`
+	Skip         *Skip           `cbor:"4,keyasint,omitempty" format:"2"`
+}
+
+// Skip is a stretch of a request's scan in which the leader found no match, so
+// that the members needn't read it. From and To are values of the request's
+// Cursor, and the skip is ignored unless that's still From.
+type Skip struct {
+	From  []byte `cbor:"1,keyasint,omitempty" format:"2"`
+	To    []byte `cbor:"2,keyasint,omitempty" format:"2"`
+	IsEnd bool   `cbor:"3,keyasint,omitempty" format:"2"` // the scan has nothing left after To
 }
 
 // RequestChange suspends, resumes or cancels a resubmit request. It also

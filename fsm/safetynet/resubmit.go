@@ -21,8 +21,9 @@ import (
 //  2. The leader (package resubmit) proposes a series of Advance commands. Each
 //     handles a small batch to avoid delaying new mail, and saves its progress
 //     so that another leader can continue.
-//  3. Advance scans the Safety Net by delivery time (resubmit_scan.go). For
-//     each matching message, it chooses the recipients and the sending member
+//  3. Advance scans the Safety Net by delivery time (resubmit_scan.go), skipping
+//     what the leader has ruled out (resubmit_skip.go). For each matching
+//     message, it chooses the recipients and the sending member
 //     (resubmit_decide.go). It then queues a new message with the same content,
 //     which is delivered like any other.
 //  4. A delivery that only an unavailable member can send waits for that member
@@ -65,6 +66,9 @@ func Advance(t *tables.Tx, c command.Advance) command.Result {
 	if w, ok := nextFinishedWait(t.Tables, r.Request, t.Now()); ok {
 		resumeWaiting(t, r, d, w, rows)
 	} else {
+		if s := c.Skip; s != nil && t.Settings().Boundary.UsesFormat(2) && bytes.Equal(s.From, r.Cursor) {
+			r.Cursor, r.Scanned = s.To, s.IsEnd
+		}
 		continueScan(t, r, d, rows)
 	}
 	return command.Result{Count: t.MessagesCreated, More: CanAdvance(t.Tables, r.Request, t.Now())}

@@ -144,11 +144,9 @@ func (c *choice) wasDeliveredTo(address string) bool {
 	})
 }
 
-// decide returns the choice for m's deliveries. indexes lists the elements of
-// m.Recipients to consider, or is nil for all of them. If the source must wait,
-// the caller sends nothing, even if the choice has recipients.
-func (d *decider) decide(m *tables.Message, indexes []int) choice {
-	c := choice{message: m, origin: tables.OriginOf(m)}
+// matchingIndexes returns those of m's deliveries that the request applies to.
+// indexes lists the elements of m.Recipients to consider, or is nil for all of them.
+func (d *decider) matchingIndexes(m *tables.Message, indexes []int) (matched []int) {
 	if indexes == nil {
 		for i := range m.Recipients {
 			indexes = append(indexes, i)
@@ -160,9 +158,17 @@ func (d *decider) decide(m *tables.Message, indexes []int) choice {
 			continue
 		}
 		if d.unrestoredBy == nil || d.unrestoredBy.isMissing(m, i) {
-			c.matchedIndexes = append(c.matchedIndexes, i)
+			matched = append(matched, i)
 		}
 	}
+	return matched
+}
+
+// decide returns the choice for m's deliveries; see matchingIndexes for indexes.
+// If the source must wait, the caller sends nothing, even if the choice has
+// recipients.
+func (d *decider) decide(m *tables.Message, indexes []int) choice {
+	c := choice{message: m, origin: tables.OriginOf(m), matchedIndexes: d.matchingIndexes(m, indexes)}
 	if len(c.matchedIndexes) == 0 {
 		return c
 	}
