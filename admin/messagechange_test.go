@@ -15,6 +15,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
@@ -216,5 +217,36 @@ func TestRedirectByQueueIDDoesNotMergeRecipientsOfDifferentPieces(t *testing.T) 
 		if change := post[api.Change](t, c, "/v1/messages/redirect", nil, req); change.Count != want {
 			t.Errorf("all=%t: redirected %d messages, want %d", isAll, change.Count, want)
 		}
+	}
+}
+
+func TestSplitMessageIsShownWhole(t *testing.T) {
+	b := admintest.New(t)
+	c := newClient(t, b)
+	hop := directory.NextHop{Address: "smtp://out:25", Rate: "14/1s", MaxRecipients: 1}
+	domain := directory.Domain{Name: "far.example", Kind: directory.Relay, NextHop: hop.Address}
+	b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
+	b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{hop}})
+	id := b.Accept(1, "ann@client.test", 100, strings.Fields(numberedLines("r%d@far.example", 70))...)
+	b.Must(command.KindExpand, command.Expand{ID: id})
+	for i := range 32 { // those that stayed in the original message
+		b.Report(id, mail.Outcome{Recipient: i, Result: mail.Relayed, Queue: "relay/smtp://out:25"})
+	}
+
+	m := get[api.OneMessage](t, c, "/v1/messages/"+id.String())
+	if m.State != api.StateReady || m.RecipientsDone != 32 || len(m.Detail.Recipients) != 70 || len(m.Detail.Pieces) != 2 {
+		t.Errorf("%s with %d of %d recipients done and pieces %v", m.State, m.RecipientsDone, len(m.Detail.Recipients), m.Detail.Pieces)
+	}
+
+	// The original's envelope mustn't suggest that this recipient has been relayed.
+	if found := listAll(t, b, "recipient", "r69@far.example"); len(found) != 1 || found[0].Parent != id {
+		t.Errorf("found %+v, want only the last piece", found)
+	}
+
+	if change := post[api.Change](t, c, "/v1/messages/remove", nil, api.MessageRequest{IDs: []mail.ID{id}}); change.Count != 2 {
+		t.Errorf("removed %d messages, want both pieces", change.Count)
+	}
+	if m := get[api.OneMessage](t, c, "/v1/messages/"+id.String()); m.State != api.StateSafetyNet || m.RecipientsDone != 70 {
+		t.Errorf("after removal: %s with %d recipients done", m.State, m.RecipientsDone)
 	}
 }

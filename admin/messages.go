@@ -24,6 +24,8 @@ func listMessages(c *call) (iter.Seq[api.Message], error) {
 	if err != nil {
 		return nil, err
 	}
+	selection.AddPieces()
+
 	detail := c.isTrue("detail")
 	return func(yield func(api.Message) bool) {
 		for m := range selection.Messages() {
@@ -53,7 +55,8 @@ func showMessage(c *call) (doc api.OneMessage, err error) {
 	if err != nil {
 		return doc, err
 	}
-	n := view.NamesOf(c.view)
+
+	m, n := view.Whole(c.view, m), view.NamesOf(c.view)
 	doc = api.OneMessage{AsOf: c.asOf, Message: view.Message(m, n, c.now)}
 	doc.Detail = view.Detail(c.view, m, n)
 	return doc, nil

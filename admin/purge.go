@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/planning"
+	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
@@ -37,7 +38,7 @@ func planPurge(p *plan, req api.PurgeRequest) error {
 		return api.BadRequestf("nothing selected; use --client, --sender or --retained")
 	}
 
-	filter.Database = cmp.Or(req.Retained, filter.Database)
+	filter.Database, filter.IDs = cmp.Or(req.Retained, filter.Database), view.WithPieces(p.view, filter.IDs...)
 	filter.States = []api.State{api.StateAll} // include queued messages, so they're reported as skipped
 	selection, err := p.newChangeSelection(filter)
 	if err != nil {

@@ -68,6 +68,7 @@ type MessageDetail struct {
 	Envelope      []string                  `json:"envelope_recipients"`      // recipients as given by the client
 	Holders       []string                  `json:"holders"`                  // members that had the content when the message was accepted
 	Resubmitted   []mail.ID                 `json:"resubmitted_as,omitempty"` // messages created by resubmitting this one
+	Pieces        []mail.ID                 `json:"pieces,omitempty"`         // messages that took over some of its many recipients
 	Recipients    []Recipient               `json:"recipients"`
 	Events        []Event                   `json:"events"`
 	// The earliest time at which pending recipients will fail, or a finished

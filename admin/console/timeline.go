@@ -66,11 +66,11 @@ func rowForEvent(msg *api.Message, e *api.Event, deferrals map[string]int) (row 
 	switch e.Event {
 	case api.TrackReceive:
 		// For this event, e.Text describes the client, starting with its
-		// address. If msg is one piece of a message to a large group, it names
+		// address. If msg is one piece of a larger message, it names
 		// the original message instead.
 		text := fmt.Sprintf("From %s.", cmp.Or(joinTexts(msg.Detail.Helo, e.Text), "an unknown client"))
 		if !msg.Parent.IsZero() {
-			text = fmt.Sprintf("Split from message %s, which was sent to a large group.", msg.Parent)
+			text = fmt.Sprintf("Split from message %s, which has many recipients.", msg.Parent)
 		}
 		if len(msg.Detail.Holders) > 0 {
 			text += fmt.Sprintf(" Written to disk on %s before the 250 reply.", english.WordSeries(msg.Detail.Holders, "and"))

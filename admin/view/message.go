@@ -129,6 +129,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		Quarantine:    m.Quarantine(),
 		Envelope:      append([]string{}, m.Envelope.Recipients...),
 		Holders:       n.Names(m.Holders),
+		Pieces:        m.Pieces,
 		Recipients:    []api.Recipient{},
 		Events:        Events(m, n),
 		Expires:       expiryOf(v, m),

@@ -103,7 +103,7 @@ func (p *patterns) ContainsTerms(text []byte) bool {
 // addressesOf returns m's sender and recipient addresses, both before and after
 // alias resolution, along with the base addresses of any subaddresses.
 func (s *Selection) addressesOf(m *tables.Message) []string {
-	addresses := append(slices.Compact([]string{m.Envelope.ReversePath, m.OriginalSender()}), m.Envelope.Recipients...)
+	addresses := append(slices.Compact([]string{m.Envelope.ReversePath, m.OriginalSender()}), m.OwnEnvelope()...)
 	for i := range m.Recipients {
 		addresses = append(addresses, m.Recipients[i].Address)
 		addresses = append(addresses, baseAddresses(s.view, &m.Recipients[i])...)

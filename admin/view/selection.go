@@ -134,56 +134,6 @@ func (s *Selection) checkNames() (err error) {
 	return nil
 }
 
-// AddPieces extends a selection by ID with the unfinished pieces of those
-// messages. Mail to a large group is split into pieces, but the administrator
-// only knows the queue ID under which it was accepted.
-func (s *Selection) AddPieces() {
-	isListed, parents := map[mail.ID]bool{}, map[mail.ID]bool{}
-	for _, id := range s.IDs {
-		isListed[id] = true
-		if m, _ := s.view.Message(id); mayHavePieces(m) {
-			parents[id] = true
-		}
-	}
-	if len(parents) == 0 {
-		return // skip the scan, since queued pieces have no index
-	}
-
-	others := *s
-	others.IDs = nil
-	for m := range activeByID(s.view) {
-		if parents[m.Parent] && !isListed[m.ID] && others.Match(m) {
-			s.IDs = append(s.IDs, m.ID)
-		}
-	}
-}
-
-func mayHavePieces(m *tables.Message) bool {
-	isFromGroup := func(r tables.Recipient) bool { return len(r.Via) > 0 }
-	return len(m.Recipients) == 0 || slices.ContainsFunc(m.Recipients, isFromGroup)
-}
-
-// WithPieces returns ids followed by the IDs of those messages' pieces, whether
-// or not they're finished.
-func WithPieces(v *tables.View, ids ...mail.ID) []mail.ID {
-	all := slices.Clone(ids)
-	for parent := range tables.LoadEach(slices.Values(ids), v.Message) {
-		if !mayHavePieces(parent) {
-			continue
-		}
-		candidates := stopAfter(v.Messages(parent.ID), parent.Finished) // a message can't finish while it's being split
-		if parent.Fields.MessageID != "" {
-			candidates = v.ByMessageID(parent.Fields.MessageID)
-		}
-		for m := range candidates {
-			if m.Parent == parent.ID && !slices.Contains(all, m.ID) {
-				all = append(all, m.ID)
-			}
-		}
-	}
-	return all
-}
-
 // Messages returns an iterator over the matching messages. They're sorted by ID
 // unless the filter specifies IDs or a Message-ID.
 func (s *Selection) Messages() iter.Seq[*tables.Message] {
@@ -359,7 +309,7 @@ func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	matchAddr := func(address string) bool {
 		return s.isTracking && (s.recipient == nil || s.recipient.MatchString(address)) && isSelected(tables.Recipient{Address: address})
 	}
-	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected) || slices.ContainsFunc(m.Envelope.Recipients, matchAddr)
+	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected) || slices.ContainsFunc(m.OwnEnvelope(), matchAddr)
 }
 
 // MatchRecipient reports whether r meets all of the recipient-level conditions.

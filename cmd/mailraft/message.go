@@ -220,6 +220,9 @@ func printMessage(w screen, m *api.Message) {
 	for _, id := range detail.Resubmitted {
 		line("Resubmitted as", id)
 	}
+	for _, id := range detail.Pieces {
+		line("Split into", id)
+	}
 	if !m.Parent.IsZero() {
 		line("Part of", m.Parent)
 	}

@@ -211,10 +211,15 @@ func resolveEnvelope(t *tables.Tx, m *tables.Message) {
 	// One log entry expands at most RecipientsPerRow group members. The
 	// remaining groups are expanded by later entries; see expand.go.
 	resolved, pendingGroups := directory.Resolve(lookup, m.Envelope.Recipients, relay, command.RecipientsPerRow)
-	addRecipients(t, m, resolved)
+	parts := splitByTransactions(t.Tables, resolved)
+	addRecipients(t, m, parts[0])
+	for _, part := range parts[1:] {
+		createPiece(t, m, part)
+	}
+
 	// The sender may have asked for a DSN when a group is expanded (NOTIFY=SUCCESS).
-	addExpansionDSNs(m, pendingGroups)
-	if len(pendingGroups) > 0 {
+	addExpansionDSNs(m, resolved, pendingGroups)
+	if len(pendingGroups) > 0 || len(parts) > 1 {
 		BeginExpansion(t, m, pendingGroups)
 	}
 }

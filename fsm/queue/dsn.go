@@ -45,10 +45,12 @@ func preventBounceLoop(e *mail.Envelope, alertSender string) {
 // recipient that is a group and has NOTIFY=SUCCESS (RFC 3461 §5.2.7.3 (c)). We
 // recognize a group by its presence in pendingGroups, which have yet to be
 // expanded, or because one of m's recipients was reached through it.
-func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
+func addExpansionDSNs(m *tables.Message, resolved []directory.Resolved, pendingGroups []directory.GroupRef) {
 	if m.SuppressesDSN() {
 		return
 	}
+
+	positions := dsnPositions(m)
 	for i, address := range m.Envelope.Recipients {
 		if !m.Envelope.DSNParamsOf(i).Notify.Wants(mail.NotifySuccess) {
 			continue
@@ -56,8 +58,8 @@ func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
 
 		position := i + 1 // DSNPosition is 1-based
 		isThisGroup := func(g directory.GroupRef) bool { return g.Original == address }
-		isGroupMember := func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == position }
-		if slices.ContainsFunc(pendingGroups, isThisGroup) || slices.ContainsFunc(m.Recipients, isGroupMember) {
+		isGroupMember := func(r directory.Resolved) bool { return len(r.Via) > 0 && positions[r.Original] == position }
+		if slices.ContainsFunc(pendingGroups, isThisGroup) || slices.ContainsFunc(resolved, isGroupMember) {
 			m.PendingExpansionDSNs = append(m.PendingExpansionDSNs, i)
 		}
 	}

@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"slices"
+
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
@@ -21,6 +23,9 @@ import (
 // Progress is stored in the replicated state, so a new leader can pick up at
 // any point. An address can belong to several groups, so we avoid duplicates by
 // marking each recipient as reached until the expansion is complete.
+//
+// A message that needs many transactions is split when it's accepted (see
+// split.go), and only goes through step 3.
 
 // BeginExpansion puts m in StatusExpanding, leaving the given groups for later
 // Expand commands. It marks m's existing recipients as reached so that they
@@ -46,7 +51,7 @@ func Expand(t *tables.Tx, c command.Expand) command.Result {
 	}
 
 	if len(e.PendingGroups) > 0 {
-		createPiece(t, e)
+		expandBatch(t, e)
 	} else if isLast := queuePieces(t, e.Message); isLast {
 		e.Status, e.Abort = tables.StatusQueued, nil
 		unpinGroups(t, e.Message)
@@ -57,9 +62,9 @@ func Expand(t *tables.Tx, c command.Expand) command.Result {
 	return command.Result{Count: 1, More: e.Status == tables.StatusExpanding}
 }
 
-// createPiece expands the next batch of addresses from e's pending groups. If
-// that yields any new recipients, it creates a piece for them.
-func createPiece(t *tables.Tx, e *tables.Edit) {
+// expandBatch expands the next batch of addresses from e's pending groups, and
+// creates pieces for any new recipients.
+func expandBatch(t *tables.Tx, e *tables.Edit) {
 	seen := func(address string) bool { return t.HasReached(e.ID, address) }
 	recipients, remaining := directory.Expand(t.DirectoryFor(e.Message), e.PendingGroups, command.RecipientsPerRow, seen)
 	// Groups can contain other groups, so remaining may include new ones.
@@ -72,20 +77,28 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 		return
 	}
 
-	piece := t.CreateFrom(e.Message)
-	piece.Status, piece.Parent = tables.StatusPiece, e.ID
-	piece.Envelope, piece.Accepted = e.Envelope, e.Accepted
-	piece.Trace, piece.Fields, piece.Overlay = e.Trace, e.Fields, e.Overlay
-	piece.Primary, piece.Shadow = e.Primary, e.Shadow
-	piece.Holders, piece.Risks, piece.ContentLost = e.Holders, e.Risks, e.ContentLost
-	piece.Shard = e.Shard
-	piece.Request, piece.Origin = e.Request, e.Origin
+	for _, part := range splitByTransactions(t.Tables, recipients) {
+		createPiece(t, e.Message, part)
+	}
+}
+
+// createPiece stores a piece of parent with the given recipients, to be queued by
+// queuePieces. The caller must save parent.
+func createPiece(t *tables.Tx, parent *tables.Message, recipients []directory.Resolved) {
+	piece := t.CreateFrom(parent)
+	piece.Status, piece.Parent = tables.StatusPiece, parent.ID
+	piece.Envelope, piece.Accepted = parent.Envelope, parent.Accepted
+	piece.Trace, piece.Fields, piece.Overlay = parent.Trace, parent.Fields, parent.Overlay
+	piece.Primary, piece.Shadow = parent.Primary, parent.Shadow
+	piece.Holders, piece.Risks, piece.ContentLost = parent.Holders, parent.Risks, parent.ContentLost
+	piece.Shard = parent.Shard
+	piece.Request, piece.Origin = parent.Request, parent.Origin
 
 	kind := tables.EventReceive
 	if piece.Request != 0 {
 		kind = tables.EventResubmit
 	}
-	piece.RecordEventBy(e.Primary, t.Now(), kind, "split from "+e.ID.String())
+	piece.RecordEventBy(parent.Primary, t.Now(), kind, "split from "+parent.ID.String())
 
 	addRecipients(t, piece.Message, recipients)
 	// To keep the piece small, drop the envelope recipients and any DSN
@@ -94,7 +107,13 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	piece.Envelope.Recipients = nil
 
 	for i := range piece.Recipients {
-		markReached(t, e.ID, &piece.Recipients[i])
+		markReached(t, parent.ID, &piece.Recipients[i])
+	}
+
+	// The list must be complete, so it stays empty if the expansion began in format 1.
+	hasUnlisted := len(parent.Pieces) == 0 && len(slices.Collect(t.Pieces(parent.ID))) > 0
+	if t.Settings().Boundary.UsesFormat(2) && !hasUnlisted {
+		parent.Pieces = append(parent.Pieces, piece.ID)
 	}
 	t.Save(piece)
 }

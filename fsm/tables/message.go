@@ -16,8 +16,8 @@ import (
 // Most messages are submitted by a client, but three kinds are created from
 // another message:
 //   - A resubmission redelivers an earlier message. Request and Origin are set.
-//   - A piece carries some of the recipients of a large group (mailing list).
-//     Parent is set.
+//   - A piece carries some of the recipients of a large group (mailing list),
+//     or of a message that needs many transactions. Parent is set.
 //   - A DSN (delivery status notification), such as a bounce, reports on the
 //     message in Origin.
 type Message struct {
@@ -84,6 +84,8 @@ type Message struct {
 	Parent        mail.ID              `cbor:"15,keyasint,omitzero"`  // for a piece, the message it was expanded from
 	PendingGroups []directory.GroupRef `cbor:"16,keyasint,omitempty"` // progress through the groups; empty once all are expanded
 	PinnedGroups  []directory.GroupRef `cbor:"21,keyasint,omitempty"` // pinned versions; only Address and Version are set
+	// Pieces lists the messages that were split from this one.
+	Pieces []mail.ID `cbor:"58,keyasint,omitempty" format:"2"`
 	// Abort is set if the pieces of a message in StatusExpanding should be
 	// bounced or deleted instead of delivered.
 	Abort *Abort `cbor:"19,keyasint,omitempty"`
@@ -134,6 +136,15 @@ func (m *Message) IsSubmitted() bool {
 // HasFailures reports whether any recipient has failed or expired.
 func (m *Message) HasFailures() bool {
 	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.State == Failed || r.State == Expired })
+}
+
+// OwnEnvelope returns the envelope recipients by which a search may find m. Once
+// its pieces are queued, they stand for their own recipients.
+func (m *Message) OwnEnvelope() []string {
+	if len(m.Pieces) > 0 && m.Status != StatusExpanding {
+		return nil
+	}
+	return m.Envelope.Recipients
 }
 
 // HoldStart returns the start of a finished message's current hold time.

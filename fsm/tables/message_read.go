@@ -3,6 +3,7 @@ package tables
 import (
 	"iter"
 	"math"
+	"slices"
 
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -161,6 +162,16 @@ func (t Tables) Expanding() iter.Seq[mail.ID] { return t.IDs(Tab(tabExpand)) }
 // Pieces iterates over the messages that were created by expanding parent and
 // haven't been queued yet.
 func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.IDs(Tab(tabChild).ID(parent)) }
+
+// HasActivePiece reports whether any of m.Pieces is still queued.
+func (t Tables) HasActivePiece(m *Message) bool {
+	for piece := range LoadEach(slices.Values(m.Pieces), t.Message) {
+		if piece.Active() {
+			return true
+		}
+	}
+	return false
+}
 
 // HasParked reports whether a destination's queue has any parked messages.
 // These can't be attempted at the moment, for example because an administrator

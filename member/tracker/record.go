@@ -59,6 +59,7 @@ type recordBody struct {
 	Parent     mail.ID         `cbor:"15,keyasint,omitzero"`
 	Request    uint64          `cbor:"22,keyasint,omitempty"`
 	Shard      tables.Shard    `cbor:"30,keyasint,omitempty"`
+	Pieces     []mail.ID       `cbor:"58,keyasint,omitempty"`
 }
 
 // decodeRow decodes either a message row from the replicated state or a stored
@@ -112,7 +113,7 @@ const (
 	termMessageID   = "m:"
 	termSubject     = "w:"
 	termOutcome     = "o:"
-	termOrigin      = "g:" // for a message delivered again by a resubmit request, the original's ID
+	termOrigin      = "g:" // for a resubmission or piece, the original's ID
 )
 
 // termAnyOutcome marks a record whose outcome terms may be out of date, because
@@ -156,6 +157,8 @@ func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 	// have an Origin, but it isn't indexed.
 	if m.Request != 0 {
 		terms = append(terms, termOrigin+m.Origin.String())
+	} else if !m.Parent.IsZero() {
+		terms = append(terms, termOrigin+m.Parent.String())
 	}
 	for _, word := range api.SubjectWords(m.Fields.Subject) {
 		terms = append(terms, termSubject+word)

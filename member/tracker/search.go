@@ -116,7 +116,7 @@ type searcher struct {
 	view           *tables.View
 	query          api.Filter
 	selection      *view.Selection
-	onlyID         mail.ID   // if nonzero, match only this message and its resubmissions (redeliveries)
+	onlyID         mail.ID   // if nonzero, match only this message, its pieces and its resubmissions
 	since, until   mail.Time // when a message must have arrived or failed; zero if unbounded
 	oldest         mail.Time // earliest arrival that can match
 	tracksSubjects bool
@@ -229,7 +229,7 @@ func (s *searcher) matches(m *tables.Message) bool {
 	if isRejection(m.ID) {
 		last = m.Finished // time of the latest rejected attempt
 	}
-	hasID := s.onlyID.IsZero() || m.ID == s.onlyID || m.Request != 0 && m.Origin == s.onlyID
+	hasID := s.onlyID.IsZero() || m.ID == s.onlyID || tables.OriginOf(m) == s.onlyID
 	return hasID && s.selection.Match(m) && (last >= s.since || s.failedInInterval(m))
 }
 
@@ -280,13 +280,13 @@ func (s *searcher) repeatsOriginal(m *tables.Message) bool {
 
 // searchStore calls yield for each record that might match q, newest first. If
 // id is nonzero, it ignores q.Terms, the keys to look up in the index, and
-// yields that message's resubmissions, followed by its own record. There can be
-// false positives, so yield must check both the terms and the time.
+// yields that message's resubmissions and pieces, followed by its own record.
+// There can be false positives, so yield must check both the terms and the time.
 func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.Record) bool) error {
 	if id.IsZero() {
 		return t.Store.Search(q, yield)
 	}
-	// Resubmissions are indexed under their original message's ID.
+	// Those are indexed under their original message's ID.
 	q.Terms = [][]string{{termOrigin + id.String()}}
 	wantsMore := true
 	err := t.Store.Search(q, func(r tracking.Record) bool {

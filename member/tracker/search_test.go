@@ -293,3 +293,22 @@ func TestFailuresAreFoundByWhenTheyHappened(t *testing.T) {
 		})
 	}
 }
+
+func TestQueueIDFindsItsPieces(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	original, piece := b.accept("anna@example.org", ""), b.accept("bob@example.org", "")
+	b.apply(func(t *tables.Tx) {
+		e := t.OpenMessage(piece)
+		e.Parent = original
+		t.Save(e)
+	})
+	b.deliver(original)
+	b.deliver(piece)
+	follow(t, tr)
+
+	found, err := tr.SearchAll(t.Context(), api.Filter{IDs: []mail.ID{original}, Limit: 10})
+	if err != nil || len(found.Items) != 2 {
+		t.Errorf("found %+v (%v), want the message and its piece", found, err)
+	}
+}
