@@ -2,8 +2,10 @@ package admin
 
 import (
 	"cmp"
+	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
 	planner "mailraft/admin/directory"
@@ -29,7 +31,6 @@ func importDirectory(c *call, req api.ImportRequest) (change api.Change, err err
 	// Look up the source now, because commit closes the view.
 	isSameSource := func(rejection tables.RejectedImport) bool { return rejection.Source == req.Source }
 	wasRejected := slices.ContainsFunc(slices.Collect(c.view.RejectedImports()), isSameSource)
-	isKnownSource := wasRejected || planner.CountImported(c.view, req.Source) > 0
 
 	p := &plan{call: c}
 	skippedForwards, err := planImport(p, req)
@@ -47,7 +48,7 @@ func importDirectory(c *call, req api.ImportRequest) (change api.Change, err err
 	case err == nil && !wasRejected:
 		return change, nil
 	case err == nil: // an empty Text clears the stored rejection
-	case isKnownSource || problemFromError(err).Forceable:
+	case wasRejected || problemFromError(err).Forceable || hasImported(c, req.Source):
 		rejection.Text = describeImportFailure(problemFromError(err))
 	default: // a mistyped file name would raise a warning that no import clears
 		return change, err
@@ -55,6 +56,38 @@ func importDirectory(c *call, req api.ImportRequest) (change api.Change, err err
 
 	_, proposeErr := c.propose(command.KindDirectory, command.Directory{RejectedImports: []tables.RejectedImport{rejection}})
 	return change, cmp.Or(err, proposeErr)
+}
+
+// hasImported reports whether the directory has addresses from source.
+func hasImported(c *call, source string) bool {
+	c.openView()
+	return planner.CountImported(c.view, source) > 0
+}
+
+// These limit how long a stalled client can hold up the other imports.
+const (
+	importReadTimeout  = 5 * time.Minute
+	importWriteTimeout = time.Hour // includes committing the changes
+)
+
+// queueLarge returns rt, changed so that requests of at least minBytes, or of
+// unknown length, run one at a time on this member. They wait before their body
+// is read, since [api.MaxObjects] only leaves enough memory for one.
+func queueLarge(rt route, minBytes int64) route {
+	handler := rt.handler
+	rt.handler = func(c *call) error {
+		if c.r.ContentLength >= 0 && c.r.ContentLength < minBytes {
+			return handler(c)
+		}
+		c.importSlot <- struct{}{}
+		defer func() { <-c.importSlot }()
+
+		conn := http.NewResponseController(c.w)
+		_ = conn.SetReadDeadline(time.Now().Add(importReadTimeout)) // fails only if the connection is closed
+		_ = conn.SetWriteDeadline(time.Now().Add(importWriteTimeout))
+		return handler(c)
+	}
+	return rt
 }
 
 // describeImportFailure returns problem's first reason, followed by advice.

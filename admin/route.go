@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -159,13 +160,16 @@ func userSuffix(r *http.Request) string {
 	return ""
 }
 
-// maxBody is the maximum size of a request body in bytes. Directory imports are
-// the largest.
-const maxBody = 64 << 20
-
 // decodeBody decodes the JSON request body, which may be empty.
 func (c *call) decodeBody(into any) error {
-	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, maxBody))
+	if c.r.ContentLength > api.MaxBody {
+		return api.BodyTooLarge(api.MaxBody)
+	}
+	body, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, api.MaxBody))
+	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return api.BodyTooLarge(tooLarge.Limit) // limitRequest may have set a lower one
+	}
+
 	if err == nil && len(bytes.TrimSpace(body)) > 0 {
 		err = api.Decode(body, into)
 	}

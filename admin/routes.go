@@ -47,8 +47,8 @@ var routes = []route{
 	listRoute("GET /v1/resolve", resolveAddresses),
 	changeRoute("POST /v1/recipients/flush-cache", planCacheFlush),
 	showRoute("GET /v1/directory", exportDirectory),
-	changeRoute("POST /v1/directory", planDirectory),
-	actionRoute("POST /v1/import", importDirectory),
+	queueLarge(changeRoute("POST /v1/directory", planDirectory), maxLimitedBody),
+	queueLarge(actionRoute("POST /v1/import", importDirectory), 0 /* even a short file can remove everything */),
 
 	// Mailbox databases
 	listRoute("GET /v1/databases", listObjects(view.Databases)),

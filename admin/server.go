@@ -79,6 +79,8 @@ type Server struct {
 	logged  recentRequests
 	running context.Context // canceled by Stop
 	stop    context.CancelFunc
+
+	importSlot chan struct{} // semaphore for queueLarge
 }
 
 // New returns a Server. It doesn't open any listeners. The caller serves the
@@ -98,7 +100,7 @@ func New(c Config) *Server {
 		SMTPOutage:          c.SMTPOutage,
 	}
 	running, stop := context.WithCancel(context.Background())
-	return &Server{Config: c, reporter: r, running: running, stop: stop}
+	return &Server{Config: c, reporter: r, running: running, stop: stop, importSlot: make(chan struct{}, 1)}
 }
 
 // Status returns the cluster's status. Queue statistics may be a few seconds old.

@@ -129,6 +129,9 @@ func (c *Client) Post(ctx context.Context, path string, q url.Values, body, v an
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
+	if len(b) > MaxBody {
+		return BodyTooLarge(MaxBody)
+	}
 	r, err := c.send(ctx, http.MethodPost, path, q, bytes.NewReader(b), "application/json")
 	return decodeResponse(r, err, v)
 }

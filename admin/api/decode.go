@@ -22,12 +22,18 @@ import (
 
 // Decode parses an administrator's JSON into the struct that v points to. It
 // rejects unknown or repeated names, names in the wrong case and trailing text,
-// since ignoring a mistake could result in a change that nobody intended.
+// since ignoring a mistake could result in a change that nobody intended. It
+// returns [ErrTooManyEntries] before decoding anything.
 //
 // An error gives the line and the setting. It never includes a value, because
 // that could be a password, and errors end up in logs and alerts.
 func Decode(data []byte, v any) error {
 	data = ToUTF8(data)
+	_, isSalvage := v.(*SalvageRequest) // nobody can split an old data directory
+	if !isSalvage && hasTooManyEntries(data) {
+		return ErrTooManyEntries
+	}
+
 	err := json.Unmarshal(data, v, json.RejectUnknownMembers(true))
 	if e, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
 		return errorAt(data, e.ByteOffset, e.JSONPointer, describeSyntaxError(data, e))

@@ -2,6 +2,7 @@ package directory
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -36,6 +37,10 @@ type addressChange struct {
 	appendTo func(*command.Directory)
 }
 
+func (c addressChange) name() command.ObjectName {
+	return command.ObjectName{Kind: c.item.Kind, Name: c.key}
+}
+
 // putAddresses plans to write doc's mailboxes and groups, and to remove those in
 // Options.Remove.
 func (d *draft) putAddresses(doc api.Document) {
@@ -64,14 +69,19 @@ func (d *draft) putMailbox(x api.Mailbox) {
 	}
 }
 
+// maxAliases limits a mailbox's aliases, unless it already has more. The state
+// stores the whole mailbox under each of them, so its size is quadratic.
+const maxAliases = 1000
+
 // writeMailbox plans to store next, replacing old if it exists. Both have the
 // same address. It reports whether anything changes.
 func (d *draft) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
+	keys := next.Keys()
 	c := addressChange{
-		key:      next.Key(),
-		after:    next.Keys(),
-		size:     1,
+		key:      keys[0],
+		after:    keys,
+		size:     len(keys)*len(keys)/maxAliases + 1,
 		appendTo: func(c *command.Directory) { c.Mailboxes = append(c.Mailboxes, next) },
 	}
 	if exists {
@@ -83,8 +93,12 @@ func (d *draft) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) boo
 		item.From += " address=" + old.Address
 		item.To += " address=" + next.Address
 	}
-	c.item = d.checkChange(item, exists, next.Validate(), next.Database)
-	if next.Validate() == nil { // otherwise checkChange has reported the error, and checkAddresses needs valid addresses
+	invalid := next.Validate()
+	if len(next.Aliases) > max(maxAliases, len(old.Aliases)) {
+		invalid = fmt.Errorf("too many aliases: the limit is %d; add the others as groups with this mailbox as their member", maxAliases)
+	}
+	c.item = d.checkChange(item, exists, invalid, next.Database)
+	if invalid == nil { // otherwise checkChange has reported the error, and checkAddresses needs valid addresses
 		d.addressChanges = append(d.addressChanges, c)
 	}
 	return planning.IsChange(c.item)
@@ -121,8 +135,9 @@ func (d *draft) writeGroup(old api.AddressGroup, exists bool, next api.AddressGr
 	}
 
 	item := api.ChangeItem{Kind: ops.Group, Name: next.Address, From: formatGroup(old), To: formatGroup(next)}
-	c.item = d.checkChange(item, exists, next.Validate(), noDatabase)
-	if next.Validate() == nil {
+	invalid := next.Validate()
+	c.item = d.checkChange(item, exists, invalid, noDatabase)
+	if invalid == nil {
 		d.addressChanges = append(d.addressChanges, c)
 	}
 
@@ -187,7 +202,7 @@ func existingMailbox(v *tables.View, address string) (api.Mailbox, bool) {
 // applied, or the zero value if there won't be one.
 func (d *draft) domainOf(address string) api.Domain {
 	key := directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
-	domain, _ := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(key)
+	domain, _ := d.domainAfter(key)
 	return domain
 }
 
@@ -207,16 +222,26 @@ func (d *draft) warnImported(sources []string, kind ops.Object, name string) {
 // for use by addSteps and guardImport.
 func (d *draft) checkAddresses() {
 	var all command.Directory
-	kept := map[string]bool{}                // address keys that the changed objects will have
+	kept := map[string]bool{}                // address keys that the plan's objects will have
 	changed := map[command.ObjectName]bool{} // changed objects, by kind and key
-	domains := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 
+	// An unchanged object is checked in its stored form, which saves a reimport
+	// most of its lookups. But if it's listed twice, that must be reported.
+	mentions := map[command.ObjectName]int{}
 	for _, c := range d.addressChanges {
-		c.appendTo(&all)
-		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
+		mentions[c.name()]++
 		for _, k := range c.after {
 			kept[k] = true
-			if err := directory.CheckAddressDomain(domains, k); err != nil && planning.IsChange(c.item) {
+		}
+	}
+	for _, c := range d.addressChanges {
+		if !planning.IsChange(c.item) && mentions[c.name()] == 1 {
+			continue
+		}
+		c.appendTo(&all)
+		changed[c.name()] = true
+		for _, k := range c.after {
+			if err := directory.CheckAddressDomain(d.domainAfter, k); err != nil {
 				d.failInvalid(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
@@ -227,10 +252,8 @@ func (d *draft) checkAddresses() {
 	// stays. The loop above covers mailboxes that the plan changes. The rest
 	// need a second pass, since the changes can be in any order.
 	for _, c := range d.addressChanges {
-		_, isMailbox := existingMailbox(d.view, c.key)
-		hasUntouchedMailbox := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
-		if c.item.Kind == ops.Group && hasUntouchedMailbox {
-			kept[c.key] = true
+		if !kept[c.key] && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}] {
+			_, kept[c.key] = existingMailbox(d.view, c.key)
 		}
 	}
 
@@ -247,7 +270,7 @@ func (d *draft) checkAddresses() {
 		}
 	}
 
-	d.checkMemberships(all.Groups, changed, domains)
+	d.checkMemberships(all.Groups, changed)
 }
 
 func (d *draft) failInvalid(kind ops.Object, name, reason string) {
@@ -257,17 +280,15 @@ func (d *draft) failInvalid(kind ops.Object, name, reason string) {
 // checkMemberships requires --force if a group would still contain a removed
 // address, since anyone writing to the group would get a bounce. written
 // contains the groups that the plan stores. changed identifies every object
-// that the plan stores or removes, and domains looks up a domain as it will be
-// after the change.
+// that the plan stores or removes.
 //
 // It ignores domains that accept addresses not listed in the directory, whether
 // unconditionally (AnyMailbox) or after checking with the mailbox server
 // (Verify).
-func (d *draft) checkMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
-	domains func(string) (api.Domain, bool)) {
+func (d *draft) checkMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool) {
 	groupsOf := map[string][]string{} // key of an address that will bounce -> groups that contain it
 	for _, k := range d.removedKeys {
-		domain, ok := domains(k[strings.LastIndexByte(k, '@')+1:])
+		domain, ok := d.domainAfter(k[strings.LastIndexByte(k, '@')+1:])
 		if ok && domain.RejectsUnlisted() {
 			groupsOf[k] = nil
 		}
@@ -278,7 +299,8 @@ func (d *draft) checkMemberships(written []api.AddressGroup, changed map[command
 	search := func(g api.AddressGroup) {
 		for _, m := range g.Members {
 			k := directory.AddressKey(m)
-			if groups, ok := groupsOf[k]; ok && !slices.Contains(groups, g.Address) {
+			// Further names would be truncated, and make this search quadratic.
+			if groups, ok := groupsOf[k]; ok && len(groups) < maxNameListBytes && !slices.Contains(groups, g.Address) {
 				groupsOf[k] = append(groups, g.Address)
 			}
 		}
@@ -321,7 +343,7 @@ func (d *draft) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 		m.Database = hidden.Database
 		return m, true
 	}
-	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.view.Tables, d.domainChanges), m.Address); err != nil {
+	if err := directory.CheckAddressDomain(d.domainAfter, m.Address); err != nil {
 		d.failInvalid(ops.Mailbox, m.Address, err.Error())
 		return m, false
 	}

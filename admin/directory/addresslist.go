@@ -8,7 +8,6 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/admin/view"
-	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -124,9 +123,8 @@ func (d *draft) enableRecipientLists(mailboxes []api.DocumentMailbox) {
 // addresses can still be group members. Each dropped address produces a warning
 // if skip is set. Otherwise it makes the import fail.
 func (d *draft) dropExternalAddresses(doc api.Document, skip bool) api.Document {
-	domains := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 	isExternal := func(kind ops.Object, name, address string) bool {
-		err := directory.CheckAddressDomain(domains, address)
+		err := directory.CheckAddressDomain(d.domainAfter, address)
 		switch {
 		case err != nil && skip:
 			d.Warnf("skipping %s: the directory does not list addresses for its domain", address)
@@ -199,7 +197,12 @@ func (d *draft) importMailbox(mailbox api.Mailbox, source string, docAddresses m
 	if !ok {
 		return
 	}
-	next = next.MergeImport(old, exists, source)
+	// Merging is quadratic in the number of aliases, so avoid it if they're all ours and unchanged.
+	if slices.Equal(ours, old.Aliases) && slices.Equal(ours, next.Aliases) && !hasOtherSource(old.Sources, source) {
+		next.Sources = old.Sources
+	} else {
+		next = next.MergeImport(old, exists, source)
+	}
 
 	// A plain recipient list names every valid address without saying what kind
 	// it is. If someone else has already made this one an alias or group, don't

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/admin/planning"
@@ -48,6 +49,8 @@ type draft struct {
 	status         int                 // api.Problem.Status of the first problem
 	needsForce     []api.ObjectProblem // recorded by requireForce
 
+	domainsByKey map[string]api.Domain // index of domainChanges, with the zero value for a removal
+
 	hiddenChanges map[string]*api.Mailbox // by key, with nil for a removal; see forwarding.go
 	restoredKeys  []string                // keys of the groups that are removed in favor of their hidden mailboxes
 
@@ -59,7 +62,7 @@ type draft struct {
 
 func newDraft(c Cluster, opts Options) *draft {
 	check := &verifyCheck{view: c.View, verifier: c.Verifier, databases: map[string]tables.Database{}}
-	return &draft{view: c.View, opts: opts, verifyCheck: check, hiddenChanges: map[string]*api.Mailbox{}}
+	return &draft{view: c.View, opts: opts, verifyCheck: check, domainsByKey: map[string]api.Domain{}, hiddenChanges: map[string]*api.Mailbox{}}
 }
 
 func (d *draft) fail(kind ops.Object, name string, problem *api.Problem) {
@@ -89,6 +92,7 @@ func (d *draft) addDomains(domains []api.Domain, remove []api.ObjectName) {
 		item = d.checkChange(item, ok, x.Validate(), x.Database)
 		d.editDomain(item, func(c *command.Directory) { c.Domains = append(c.Domains, x) })
 		if planning.IsChange(item) {
+			d.domainsByKey[x.Key()] = x
 			if problem := d.verifyCheck.checkDomain(x); problem != nil {
 				d.fail(ops.Domain, x.Name, problem)
 			}
@@ -105,6 +109,9 @@ func (d *draft) addDomains(domains []api.Domain, remove []api.ObjectName) {
 		}
 		item := api.ChangeItem{Kind: n.Kind, Name: n.Name, Action: ops.Remove, From: formatDomain(old)}
 		d.editDomain(item, func(c *command.Directory) { c.Remove = append(c.Remove, command.ObjectName(n)) })
+		if _, isWritten := d.domainsByKey[old.Key()]; !isWritten {
+			d.domainsByKey[old.Key()] = api.Domain{}
+		}
 	}
 
 	d.warnWithoutRoute(domains)
@@ -117,15 +124,18 @@ func (d *draft) editDomain(item api.ChangeItem, appendTo func(*command.Directory
 	}
 }
 
-// changedDomains returns the keys of the domains that the plan writes or removes.
-func (d *draft) changedDomains() map[string]bool {
-	changed := map[string]bool{}
-	for _, c := range d.domainEdits {
-		if planning.IsChange(c.item) {
-			changed[directory.DomainKey(c.item.Name)] = true
-		}
+// domainAfter looks up a domain as it will be after the changes planned so far.
+func (d *draft) domainAfter(key string) (api.Domain, bool) {
+	if x, isChanged := d.domainsByKey[key]; isChanged {
+		return x, x.Name != ""
 	}
-	return changed
+	return d.view.Domain(key)
+}
+
+// changesDomain reports whether the plan writes or removes the domain of an address key.
+func (d *draft) changesDomain(key string) bool {
+	_, isChanged := d.domainsByKey[key[strings.LastIndexByte(key, '@')+1:]]
+	return isChanged
 }
 
 // warnWithoutRoute warns if domains includes an accepted domain but there's no
@@ -133,7 +143,7 @@ func (d *draft) changedDomains() map[string]bool {
 // if that parameter is set. Otherwise they follow the default route, the domain
 // named "*", which only reaches external senders if it relays to a next hop.
 func (d *draft) warnWithoutRoute(domains []api.Domain) {
-	defaultRoute, exists := fsm.DomainsAfter(d.view.Tables, d.domainChanges)(directory.DefaultRoute)
+	defaultRoute, exists := d.domainAfter(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
 	switch {
 	case d.view.Params().NotificationNextHop != "" || !slices.ContainsFunc(domains, isAccepted):
@@ -174,6 +184,17 @@ func (d *draft) checkChange(item api.ChangeItem, exists bool, invalid error, dat
 // steps for domains and addresses. If the plan is invalid or needs "force", it
 // returns an *api.Problem listing the reasons.
 func (d *draft) finishPlan() error {
+	changes := 0
+	for _, c := range d.addressChanges {
+		if planning.IsChange(c.item) {
+			changes++
+		}
+	}
+	if changes > api.MaxObjects { // the request's size doesn't limit its removals
+		return api.Invalidf("no changes made: this would add, change or remove %d mailboxes and groups, and the limit is %d; "+
+			"do it in several smaller steps", changes, api.MaxObjects)
+	}
+
 	d.checkAddresses()
 	if len(d.problems) == 0 { // invalid objects can't be resolved
 		after := d.newPlannedDirectory()
@@ -213,6 +234,10 @@ func (d *draft) finishPlan() error {
 // checkDomains requires "force" for a change that would cut off a domain's
 // mail, such as removing a domain that's in use.
 func (d *draft) checkDomains() {
+	if len(d.domainsByKey) == 0 {
+		return
+	}
+
 	// Combine all the changes into one command, which is only used for this check.
 	all := d.domainChanges
 	for _, c := range d.addressChanges {

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
-	"mailraft/fsm"
 	"mailraft/fsm/tables"
 	"mailraft/internal/directory"
 	"mailraft/internal/mail"
@@ -20,9 +19,12 @@ import (
 
 // knownMailbox is like existingMailbox, but also finds a hidden mailbox.
 func knownMailbox(v *tables.View, address string) (api.Mailbox, bool) {
+	if m, ok := existingMailbox(v, address); ok {
+		return m, true
+	}
 	g, _ := v.Group(directory.AddressKey(address), directory.CurrentVersion)
 	if g.Mailbox == nil {
-		return existingMailbox(v, address)
+		return api.Mailbox{}, false
 	}
 	return *g.Mailbox, true
 }
@@ -76,7 +78,6 @@ func (d *draft) planHiddenMailboxes() {
 	}
 
 	d.opts.Mode = "" // "group set" may have to add a mailbox
-	domains := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
 	var unknown []string
 	for _, key := range slices.Sorted(maps.Keys(after.groups)) {
 		old, existed := d.view.Group(key, directory.CurrentVersion)
@@ -84,7 +85,7 @@ func (d *draft) planHiddenMailboxes() {
 		_, isTaken := after.Mailbox(key)
 		endsForwarding := existed && !old.IncludesSelf() && (next == nil || next.IncludesSelf())
 		// SMTP refuses an address with control characters, and so does a plan.
-		if !endsForwarding || isTaken || directory.CheckAddressDomain(domains, key) != nil || strings.ContainsFunc(key, mail.IsControl) {
+		if !endsForwarding || isTaken || directory.CheckAddressDomain(d.domainAfter, key) != nil || strings.ContainsFunc(key, mail.IsControl) {
 			continue
 		}
 

@@ -121,11 +121,10 @@ func (d *draft) movedAddresses(known []string, after *plannedDirectory) (moved [
 	// Only resolve addresses whose own mailbox, group or domain the import
 	// writes or removes. after.mailboxes and after.groups hold just those
 	// objects, by key, with nil for a removal.
-	changedDomains := d.changedDomains()
 	for _, key := range known {
 		_, changesMailbox := after.mailboxes[key]
 		_, changesGroup := after.groups[key]
-		isAffected := changesMailbox || changesGroup || changedDomains[key[strings.LastIndexByte(key, '@')+1:]]
+		isAffected := changesMailbox || changesGroup || d.changesDomain(key)
 		if isAffected && d.isMoved(after, key) {
 			moved = append(moved, key)
 		}

@@ -87,7 +87,7 @@ func (d *draft) plannedRoutes(doc api.Document) map[string]directory.Addr {
 		routes[parameter] = directory.Addr(hop)
 	}
 
-	domainAfter := fsm.DomainsAfter(d.view.Tables, d.domainChanges)
+	domainAfter := d.domainAfter
 	for _, x := range append(slices.Collect(d.view.Domains()), d.domainChanges.Domains...) {
 		planned, _ := domainAfter(x.Key())
 		if planned.IsRelayed() {

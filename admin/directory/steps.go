@@ -95,10 +95,9 @@ func (d *draft) orderChanges() [][]addressChange {
 		return [][]addressChange{all}
 	}
 
-	changedDomains := d.changedDomains()
 	var phases [phaseCount][][]addressChange
 	for _, set := range partitionChanges(all) {
-		phase := phaseOf(set, changedDomains)
+		phase := phaseOf(set, d.changesDomain)
 		phases[phase] = append(phases[phase], set)
 	}
 
@@ -114,7 +113,7 @@ func (d *draft) orderChanges() [][]addressChange {
 }
 
 // phaseOf returns the phase for one of the sets from partitionChanges.
-func phaseOf(set []addressChange, changedDomains map[string]bool) int {
+func phaseOf(set []addressChange, changesDomain func(key string) bool) int {
 	var hasGroup, inChangedDomain bool
 	before, after, either, domains := map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, c := range set {
@@ -132,7 +131,7 @@ func phaseOf(set []addressChange, changedDomains map[string]bool) int {
 	for key := range either {
 		domain := key[strings.LastIndexByte(key, '@')+1:]
 		domains[domain] = true
-		inChangedDomain = inChangedDomain || changedDomains[domain]
+		inChangedDomain = inChangedDomain || changesDomain(key)
 	}
 
 	adds, removes := len(either) > len(before), len(either) > len(after)

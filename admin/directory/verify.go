@@ -30,7 +30,7 @@ type verifyCheck struct {
 // along with the address of its active copy, or "" if it has none.
 func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server directory.Addr, exists bool) {
 	if d, exists = c.databases[strings.ToLower(name)]; !exists {
-		d, exists = c.view.Database(name)
+		d, exists = c.view.SharedDatabase(name)
 	}
 	if x := d.ActiveCopy(); x != nil {
 		server = x.Addr

@@ -35,6 +35,7 @@ func directoryImportCommand() *cli.Command {
 			"/etc/aliases, CSV with the columns address, aliases, database and members, or the output of \"directory export\".\n"+
 			"Reimporting a file removes addresses that are no longer in it, but keeps those added manually or by another import. "+
 			"An import that would remove more than 5% of its addresses, or move many of them, requires --force.\n"+
+			"A file can have up to 200,000 mailboxes and groups, and 500,000 addresses including aliases and group members.\n"+
 			"The output of \"directory export\" can also change routes and parameters, so it requires a .json extension or --format json. "+
 			"Objects missing from that file are reported; use --prune to remove them.\n"+
 			example("mailraft directory import /etc/postfix/relay_recipients --database DB1 --dry-run"),
@@ -164,9 +165,9 @@ func importAddresses(s *session, name, format string, content []byte, req api.Im
 	// sendChange, which would print the result. Leave out objections that
 	// --force would override, since they aren't errors in the file.
 	req.ChangeRequest = api.ChangeRequest{DryRun: true, Reason: s.String("reason"), By: currentUser()}
-	err := s.client.Post(s.ctx, "/v1/import", nil, req, new(api.Change))
+	hasEntries := len(req.Document.Mailboxes)+len(req.Document.Groups) > 0
 	var p *api.Problem
-	if errors.As(err, &p) && !p.Forceable {
+	if hasEntries && errors.As(s.client.Post(s.ctx, "/v1/import", nil, req, new(api.Change)), &p) && !p.Forceable {
 		file.Problems = append(file.Problems, locateProblems(file, p)...)
 	}
 	return exit{exitConfig, newFileError(name, "no changes made:", file.Problems)}

@@ -40,7 +40,7 @@ func (r *reader) readCSV(content []byte) {
 	var columns map[string]int // nil until the first row has been read
 	var header []string        // nil if the file has no header row
 	isFirstRow := true
-	for {
+	for !r.isFull() {
 		row, err := c.Read()
 		var syntax *csv.ParseError
 		switch {
@@ -86,11 +86,14 @@ func (r *reader) readCSV(content []byte) {
 // mayBeRealHeader reports whether row, which is in the table's body, suggests
 // that a title was taken for the header or for the first recipient.
 func mayBeRealHeader(columns map[string]int, header, row []string, isFirstRow bool) bool {
+	if strings.Contains(strings.Join(row, ""), "@") {
+		return false
+	}
 	if len(row) == 1 { // a title doesn't tell us the separator
 		row = strings.FieldsFunc(row[0], func(c rune) bool { return strings.ContainsRune(separators, c) })
 	}
 	i, isHeader := parseHeader(row)["address"]
-	if !isHeader || strings.Contains(strings.Join(row, ""), "@") {
+	if !isHeader {
 		return false
 	}
 
@@ -148,6 +151,9 @@ func (r *reader) addRow(columns map[string]int, header, row []string) {
 
 	// Collect the unknown columns by name, for checkRecord.
 	for i, text := range unknownCells {
+		if text == "" {
+			continue
+		}
 		name := fmt.Sprint("column ", i+1)
 		if i < len(header) {
 			name = strings.ToLower(strings.TrimSpace(header[i]))

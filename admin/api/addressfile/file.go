@@ -109,11 +109,15 @@ func (p Problem) String() string {
 
 // Parse parses content in the format given by o. The result's Document is only
 // complete if Problems is empty. A file with no addresses is reported as a
-// problem.
+// problem. So is one that is too large to import, whose Document is empty.
 func Parse(content []byte, o Options) *File {
+	tooLarge := &File{Problems: []Problem{{Line: wholeFile, Text: api.ErrTooManyEntries.Error()}}}
 	f := &File{objects: map[objectName]object{}}
 	r := reader{File: f, Options: o}
 	content = DecodeText(content)
+	if hasTooManyLines(content, o.Format) {
+		return tooLarge
+	}
 
 	switch o.Format {
 	case Recipients:
@@ -126,6 +130,9 @@ func Parse(content []byte, o Options) *File {
 		r.readCSV(content)
 	}
 
+	if r.isFull() {
+		return tooLarge
+	}
 	if len(f.Document.Mailboxes)+len(f.Document.Groups)+len(f.Problems) == 0 {
 		r.line = wholeFile
 		r.fail("the file contains no addresses")
@@ -135,9 +142,23 @@ func Parse(content []byte, o Options) *File {
 	return f
 }
 
+// hasTooManyLines recognizes most oversized files, much faster than parsing. It
+// counts the lines that start an entry with an "@", including repeated ones.
+func hasTooManyLines(content []byte, format string) bool {
+	entries, quotes := 0, 0
+	for line := range bytes.Lines(content) {
+		if quotes%2 == 0 && !bytes.ContainsAny(line[:1], "# \t") && bytes.ContainsRune(line, '@') {
+			entries++
+		}
+		quotes += bytes.Count(line, []byte(`"`)) // a CSV cell can have several lines
+	}
+	// An SQL export of a virtual table has a line for each member.
+	return entries > api.MaxEntries || format != Virtual && entries > api.MaxObjects+maxTitleLines
+}
+
 // lineEnd matches the line ends of Windows and classic Mac OS, and the CR CR LF
-// of a file that was converted twice.
-var lineEnd = regexp.MustCompile(`\r+\n|\r`)
+// of a file that was converted twice. The literal prefix makes the search fast.
+var lineEnd = regexp.MustCompile(`\r(\r*\n)?`)
 
 // DecodeText converts content to UTF-8 with LF line ends. It removes all byte
 // order marks, since files that have been concatenated have several.
@@ -164,13 +185,16 @@ var (
 	sqlAliasRow = regexp.MustCompile(`^[^\s@]*@[^\s|]+[|\t][^\s@/]*@`)
 )
 
+// maxLDIFPreamble is how many bytes IsLDIF searches for the first record.
+const maxLDIFPreamble = 64 << 10
+
 // IsLDIF reports whether a file's name or content indicates an LDAP export (RFC
 // 2849). Callers should check this first, or the file could be mistaken for an
 // alias file. LDIF isn't supported because every directory uses different
 // attributes for forwarding and sender restrictions.
 func IsLDIF(name string, content []byte) bool {
 	ext := strings.ToLower(filepath.Ext(name))
-	return ext == ".ldif" || ext == ".ldf" || ldifLine.Match(DecodeText(content))
+	return ext == ".ldif" || ext == ".ldf" || ldifLine.Match(DecodeText(content[:min(len(content), maxLDIFPreamble)]))
 }
 
 // Detect guesses a file's format from its name and content. It returns "" if
@@ -211,6 +235,13 @@ type reader struct {
 	*File
 	Options
 	line int // line number of the current entry, recorded with its objects and problems
+
+	addresses int // mailboxes, aliases, groups and group members in the document
+}
+
+// isFull reports whether the file is too large to import, so parsing can stop.
+func (r *reader) isFull() bool {
+	return len(r.objects) > api.MaxObjects || r.addresses+len(r.SkippedAddresses) > api.MaxEntries
 }
 
 func (r *reader) fail(format string, a ...any) {
@@ -262,6 +293,7 @@ func (r *reader) addMailbox(address, database string, aliases []string) {
 	if r.define(ops.Mailbox, address, append([]string{database}, aliases...)) {
 		mailbox := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
 		r.Document.Mailboxes = append(r.Document.Mailboxes, mailbox)
+		r.addresses += 1 + len(aliases)
 	}
 }
 
@@ -290,6 +322,7 @@ func (r *reader) addTargets(address string, targets []string) {
 
 	if hasOthers && r.define(ops.Group, address, targets) {
 		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: targets})
+		r.addresses += 1 + len(targets)
 	}
 }
 

@@ -27,19 +27,28 @@ type logicalLine struct {
 // entry, or 0 if there isn't one.
 func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 	n := 0
+	var joined []string // the last entry's lines
+	finishEntry := func() {
+		if len(joined) > 0 {
+			lines[len(lines)-1].text = strings.Join(joined, " ")
+		}
+	}
+
 	for text := range strings.Lines(string(content)) {
 		n++
 		trimmed := strings.TrimSpace(text)
 		switch {
 		case trimmed == "" || trimmed[0] == '#':
 		case text[0] != ' ' && text[0] != '\t':
-			lines = append(lines, logicalLine{number: n, text: trimmed})
+			finishEntry()
+			lines, joined = append(lines, logicalLine{number: n}), append(joined[:0], trimmed)
 		case len(lines) == 0:
 			orphan = n
 		default:
-			lines[len(lines)-1].text += " " + trimmed
+			joined = append(joined, trimmed)
 		}
 	}
+	finishEntry()
 	return lines, orphan
 }
 
