@@ -62,7 +62,13 @@ type draft struct {
 
 func newDraft(c Cluster, opts Options) *draft {
 	check := &verifyCheck{view: c.View, verifier: c.Verifier, databases: map[string]tables.Database{}}
-	return &draft{view: c.View, opts: opts, verifyCheck: check, domainsByKey: map[string]api.Domain{}, hiddenChanges: map[string]*api.Mailbox{}}
+	return &draft{
+		view:          c.View,
+		opts:          opts,
+		verifyCheck:   check,
+		domainsByKey:  map[string]api.Domain{},
+		hiddenChanges: map[string]*api.Mailbox{},
+	}
 }
 
 func (d *draft) fail(kind ops.Object, name string, problem *api.Problem) {

@@ -85,7 +85,8 @@ func (d *draft) planHiddenMailboxes() {
 		_, isTaken := after.Mailbox(key)
 		endsForwarding := existed && !old.IncludesSelf() && (next == nil || next.IncludesSelf())
 		// SMTP refuses an address with control characters, and so does a plan.
-		if !endsForwarding || isTaken || directory.CheckAddressDomain(d.domainAfter, key) != nil || strings.ContainsFunc(key, mail.IsControl) {
+		if !endsForwarding || isTaken || directory.CheckAddressDomain(d.domainAfter, key) != nil ||
+			strings.ContainsFunc(key, mail.IsControl) {
 			continue
 		}
 
