@@ -310,10 +310,12 @@ endurance: lab
 
 ##@ Benchmarks (require root and an idle machine)
 
-## Benchmark against Postfix, and update docs/development/benchmarks.md and the README. Takes 30 minutes.
+## Benchmark against Postfix, and update docs/development/benchmarks.md and the README. Takes 40 minutes.
 bench: lab
 	-[ -x /usr/sbin/postconf ] || RUNLEVEL=1 apt-get install -qy --no-install-recommends postfix
 	-command -v strace >/dev/null || apt-get install -qy --no-install-recommends strace
+	-dpkg -s dovecot-core libsasl2-modules >/dev/null 2>&1 || \
+		RUNLEVEL=1 apt-get install -qy --no-install-recommends dovecot-core libsasl2-modules
 	bin/mailraft-lab bench report
 	$(MAKE) site-cost
 

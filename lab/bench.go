@@ -138,12 +138,15 @@ func runBenchRounds(c *cli.Context) error {
 
 func benchLifeCommand() *cli.Command {
 	return &cli.Command{
-		Name: "life", Usage: "compare mailraft builds and Postfix on end-to-end delivery",
+		Name: "life", Usage: "compare mailraft builds and Postfix on end-to-end delivery or relaying",
 		Description: "Repeat --exe for each binary. Results are labeled with the name of the binary's directory.",
 		Flags: []cli.Flag{
 			exeFlag, dirFlag, roundsFlag(5),
 			&cli.BoolFlag{Name: "postfix", Usage: "include Postfix"},
-			&cli.StringSliceFlag{Name: "mail", Value: cli.NewStringSlice("real"), Usage: "`KIND`: real, small, list or idle (repeatable)"},
+			&cli.StringSliceFlag{
+				Name: "mail", Value: cli.NewStringSlice("real"),
+				Usage: "`KIND` (repeatable): " + bench.ScenarioNames,
+			},
 			&cli.BoolFlag{Name: "bad-day", Usage: "compare normal and congested queues (realistic mail, both certificates)"},
 			&cli.StringFlag{Name: "profiles", Usage: "`DIR` for the members' CPU profiles"},
 			&cli.DurationFlag{Name: "time", Value: 10 * time.Second, Usage: "duration of each CPU profile"},
@@ -181,7 +184,11 @@ func runBenchLife(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		bench.ScenarioTable(c.App.Writer, results)
+		if scenarios[0].IsRelayed() {
+			bench.RelayTable(c.App.Writer, results)
+		} else {
+			bench.ScenarioTable(c.App.Writer, results)
+		}
 		return nil
 	})
 }
@@ -247,7 +254,10 @@ func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 func benchReportCommand() *cli.Command {
 	return &cli.Command{
 		Name: "report", Usage: "run all benchmarks against Postfix and update docs/development/benchmarks.md and the README",
-		Flags: []cli.Flag{roundsFlag(5), timeFlag(2 * time.Second), dirFlag},
+		Flags: []cli.Flag{
+			roundsFlag(5), timeFlag(2 * time.Second), dirFlag,
+			&cli.BoolFlag{Name: "relay", Usage: "only run the relay workloads, and update their section of the page"},
+		},
 		Action: func(c *cli.Context) error {
 			root, err := build.Root()
 			if err != nil {
@@ -259,6 +269,9 @@ func benchReportCommand() *cli.Command {
 				Warm:    500 * time.Millisecond,
 				Time:    c.Duration("time"),
 				Out:     c.App.Writer,
+			}
+			if c.Bool("relay") {
+				return runPlan(c, &p, func() error { return p.ReportRelay(c.Context, root) })
 			}
 			return runPlan(c, &p, func() error { return p.Report(c.Context, root) })
 		},

@@ -95,9 +95,13 @@ func (c *corpus) generate(s Scenario, n int, buffer []byte) testMessage {
 	r := rand.New(rand.NewPCG(uint64(n), 7))
 	domain := fmt.Sprintf("sender%d.example", r.IntN(500))
 	l := testMessage{from: c.pickWord(r) + "@" + domain}
+	recipientDomain := Domain
+	if s.IsRelayed() {
+		l.from, recipientDomain = s.login(n)+"@"+senderDomain, customerDomain
+	}
 	first := r.IntN(1000)
 	for i := range s.Recipients {
-		l.to = append(l.to, fmt.Sprintf("user%d@%s", first+i, Domain))
+		l.to = append(l.to, fmt.Sprintf("user%d@%s", first+i, recipientDomain))
 	}
 	l.text = fmt.Appendf(buffer, "Date: Thu, 01 Jan 2026 00:00:00 +0000\r\nFrom: <%s>\r\nTo: <%s>\r\n", l.from, l.to[0])
 	l.text = fmt.Appendf(l.text, "Message-ID: <%016x.%d@%s>\r\nSubject:", rand.Uint64(), n, domain)

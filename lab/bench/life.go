@@ -27,9 +27,11 @@ import (
 // ScenarioRun is the result of running a scenario once on one system.
 type ScenarioRun struct {
 	Rate     float64       // deliveries per second, from the first connection to the last delivery
+	Accepted float64       // messages per second, from the first connection until the last client is done
 	Latency  time.Duration // median time from the end of DATA to arrival at the mailbox server
 	P99      time.Duration // 99th percentile of the same latency
 	CPU      time.Duration // per message, across all of the system's processes, including expiry
+	Busiest  time.Duration // like CPU, but only for the busiest member; the same as CPU for Postfix
 	Written  float64       // bytes written by all processes per byte of mail
 	Stored   float64       // growth of one member's data directory per byte of mail; 0 for Postfix
 	Memory   int64         // resident bytes of the largest process after the last delivery
@@ -62,12 +64,24 @@ func (l ScenarioResults) result(run ScenarioRun) float64 {
 	return run.Rate
 }
 
-// ratio returns the median ratio of l's result to base's. It compares runs
+// spread returns the median, minimum and maximum of l's result.
+func (l ScenarioResults) spread() (mid, low, high float64) {
+	var all []float64
+	for _, run := range l.Runs {
+		all = append(all, l.result(run))
+	}
+	return median(all), slices.Min(all), slices.Max(all)
+}
+
+// ratio returns the median ratio of l's result to base's.
+func (l ScenarioResults) ratio(base ScenarioResults) float64 { return l.ratioOf(l.result, base) }
+
+// ratioOf returns the median ratio of l's figure to base's. It compares runs
 // within each round, because conditions vary from one round to the next.
-func (l ScenarioResults) ratio(base ScenarioResults) float64 {
+func (l ScenarioResults) ratioOf(figure func(ScenarioRun) float64, base ScenarioResults) float64 {
 	var all []float64
 	for i, run := range l.Runs {
-		all = append(all, l.result(run)/base.result(base.Runs[i]))
+		all = append(all, figure(run)/figure(base.Runs[i]))
 	}
 	return median(all)
 }
@@ -90,12 +104,8 @@ type contender struct {
 	start func(ctx context.Context, dir string, mailboxes *sink, backlog Backlog) (*system, error)
 }
 
-// Compare runs the scenarios on each system for p.Rounds rounds, and returns
-// the results indexed by scenario and then by system. The servers get a
-// certificate for each key. Systems run one at a time and start from scratch in
-// every round, and their order is reversed in alternate rounds.
-func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([][]ScenarioResults, error) {
-	var contenders []contender
+// deliveringContenders returns the systems for mail from the internet.
+func (p Plan) deliveringContenders() (contenders []contender) {
 	if p.Postfix {
 		contenders = append(contenders, contender{name: "Postfix", start: startDeliveringPostfix})
 	}
@@ -105,6 +115,23 @@ func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([
 		}
 		contenders = append(contenders, contender{name: p.nameOf(exe), start: start})
 	}
+	return contenders
+}
+
+// Compare runs the scenarios on each system for p.Rounds rounds, and returns
+// the results indexed by scenario and then by system. The servers get a
+// certificate for each key. Systems run one at a time and start from scratch in
+// every round, and their order is reversed in alternate rounds. Either all of
+// the scenarios must be relayed, or none.
+func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([][]ScenarioResults, error) {
+	contenders := p.deliveringContenders()
+	if scenarios[0].IsRelayed() {
+		contenders = p.relayContenders()
+	}
+	if slices.ContainsFunc(scenarios, func(s Scenario) bool { return s.IsRelayed() != scenarios[0].IsRelayed() }) {
+		return nil, errors.New("relayed and delivered mail need different setups; compare them in separate runs")
+	}
+
 	results := make([][]ScenarioResults, len(scenarios))
 	for i, scenario := range scenarios {
 		for _, c := range contenders {
@@ -123,7 +150,7 @@ func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([
 			}
 			for i, run := range runs {
 				results[i][j].Runs = append(results[i][j].Runs, run)
-				fmt.Fprintf(p.Out, "round %d  %-6s %-10s %6.0f/s  p50 %7.1f ms  %6d µs/msg  write amp %.2f  other CPU %.2f\n",
+				fmt.Fprintf(p.Out, "round %d  %-6s %-18s %6.0f/s  p50 %7.1f ms  %6d µs/msg  write amp %.2f  other CPU %.2f\n",
 					round+1, scenarios[i].Name, c.name, run.Rate, ms(run.Latency), run.CPU.Microseconds(), run.Written, run.OtherCPU)
 			}
 		}
@@ -159,6 +186,9 @@ func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios [
 	// its connections before we measure.
 	warmUp := realMail
 	warmUp.Messages = 150
+	if scenarios[0].IsRelayed() {
+		warmUp = relayWarmUp
+	}
 	if _, err := warmUp.run(ctx, s.targets, mailboxes); err != nil {
 		return nil, fmt.Errorf("warm up: %w", err)
 	}
@@ -177,6 +207,9 @@ func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios [
 // the mail so that the cost of expiry is included, unless the scenario measures
 // latency or has a backlog.
 func (p Plan) measureScenario(ctx context.Context, s *system, scenario Scenario, mailboxes *sink) (ScenarioRun, error) {
+	if err := s.setPolicy(ctx, scenario); err != nil {
+		return ScenarioRun{}, err
+	}
 	awaitQuiet(ctx)
 	if err := scenario.Backlog.send(ctx, s.relays); err != nil {
 		return ScenarioRun{}, fmt.Errorf("queue backlog: %w", err)
@@ -189,7 +222,8 @@ func (p Plan) measureScenario(ctx context.Context, s *system, scenario Scenario,
 		return ScenarioRun{}, err
 	}
 	result := ScenarioRun{
-		Rate:     float64(scenario.Messages*scenario.Recipients) / sent.took.Seconds(),
+		Rate:     float64(sent.messages*scenario.Recipients) / sent.took.Seconds(),
+		Accepted: float64(sent.messages) / sent.sending.Seconds(),
 		Latency:  sent.latency,
 		P99:      sent.p99,
 		Stored:   float64(s.storedBytes()-stored) / float64(sent.bytes),
@@ -205,9 +239,10 @@ func (p Plan) measureScenario(ctx context.Context, s *system, scenario Scenario,
 	}
 	after := s.sampleUsage()
 	waitForProfiles()
-	result.CPU = (after.cpu - before.cpu) / time.Duration(scenario.Messages)
+	result.CPU = (after.cpu - before.cpu) / time.Duration(sent.messages)
+	result.Busiest = after.busiestSince(before) / time.Duration(sent.messages)
 	result.Written = float64(after.written-before.written) / float64(sent.bytes)
-	return result, nil
+	return result, s.checkSignatures(scenario)
 }
 
 // storedBytes returns the size of the first member's data directory, excluding
@@ -256,14 +291,23 @@ func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
 // startDeliveringBoundary starts three members that offer STARTTLS and deliver
 // to mailboxes.
 func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes *sink, backlog Backlog) (*system, error) {
-	commands := [][]string{
-		{"database", "copy", "set", "--address", mailboxes.addr(), "DB1", "a"},
-		{"queue", "resume", "--all"},
+	commands := [][]string{{"database", "copy", "set", "--address", mailboxes.addr(), "DB1", "a"}}
+	if backlog == (Backlog{}) {
+		return startTLSBoundary(ctx, o, "" /* listener */, commands)
 	}
+
+	commands = append(commands, []string{"directory", "domain", "add", "*", "--next-hop", "mx:"},
+		[]string{"directory", "domain", "add", throttlingDomain, "--next-hop", "smtp://" + mailboxes.l.Addr().String()})
+	return startTLSBoundary(ctx, o, backlogConfig, commands)
+}
+
+// startTLSBoundary starts three members that offer STARTTLS, runs commands, and
+// resumes the queues. Unless listener is empty, each member gets a second SMTP
+// listener, whose address is in system.relays. listener holds its settings, and
+// may continue with other sections of the configuration file.
+func startTLSBoundary(ctx context.Context, o loopback.Options, listener string, commands [][]string) (*system, error) {
 	var relays []string
-	if backlog != (Backlog{}) {
-		commands = append(commands, []string{"directory", "domain", "add", "*", "--next-hop", "mx:"},
-			[]string{"directory", "domain", "add", throttlingDomain, "--next-hop", "smtp://" + mailboxes.l.Addr().String()})
+	if listener != "" {
 		for range 3 {
 			addr, err := fixedport.Addr()
 			if err != nil {
@@ -275,7 +319,7 @@ func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes 
 	files := fmt.Sprintf("[smtp]\ntls-cert = %q\ntls-key = %q\n", filepath.Join(o.Dir, "cert.pem"), filepath.Join(o.Dir, "key.pem"))
 	o.EditConfig = func(member int, text string) string {
 		if relays != nil {
-			text += fmt.Sprintf(relayConfig, relays[member], closedPort)
+			text += fmt.Sprintf("\n[[smtp.listener]]\nlisten = %q\n%s", relays[member], listener)
 		}
 		return strings.Replace(text, "[smtp]\n", files, 1)
 	}
@@ -284,7 +328,7 @@ func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes 
 		return nil, err
 	}
 	s.relays = relays
-	for _, command := range commands {
+	for _, command := range append(commands, []string{"queue", "resume", "--all"}) {
 		if _, err := s.boundary.CLI(ctx, command...); err != nil {
 			s.stop()
 			return nil, err
@@ -293,15 +337,15 @@ func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes 
 	return s, nil
 }
 
-const relayConfig = `
-[[smtp.listener]]
-listen = %q
-role = "internal"
+const backlogConfig = `role = "internal"
 relay-networks = ["127.0.0.0/8"]
 
 [deliver]
-resolvers = ["127.0.0.1:%s"]
+resolvers = ["127.0.0.1:` + closedPort + `"]
 `
+
+// serverName is the name in every certificate.
+const serverName = "mx." + Domain
 
 // writeCertificates creates dir and generates a self-signed certificate for
 // each key. It writes them to cert.pem and key.pem for mailraft, and to
@@ -309,8 +353,8 @@ resolvers = ["127.0.0.1:%s"]
 func writeCertificates(dir string, keys []Key) error {
 	var certificates, privateKeys, chains []byte
 	for _, key := range keys {
-		words := []string{"req", "-x509", "-nodes", "-subj", "/CN=mx." + Domain, "-keyout", "-", "-newkey"}
-		out, err := exec.Command("openssl", append(words, key...)...).Output()
+		words := []string{"req", "-x509", "-nodes", "-subj", "/CN=" + serverName, "-addext", "subjectAltName=DNS:" + serverName}
+		out, err := exec.Command("openssl", slices.Concat(words, []string{"-keyout", "-", "-newkey"}, key)...).Output()
 		privateKey, certificate := pem.Decode(out)
 		if err != nil || privateKey == nil {
 			return fmt.Errorf("create a certificate with openssl: %w", cmp.Or(err, errors.New("no key in output")))
@@ -328,7 +372,7 @@ func writeCertificates(dir string, keys []Key) error {
 // checkPrefersECDSA returns an error if a server that has both certificates
 // presents the slower RSA one.
 func checkPrefersECDSA(ctx context.Context, target string) error {
-	session, err := realMail.connect(ctx, target)
+	session, err := realMail.connect(ctx, target, 0)
 	if err != nil {
 		return err
 	}
@@ -360,11 +404,8 @@ func ScenarioTable(w io.Writer, results [][]ScenarioResults) {
 				cpu := l.median(func(run ScenarioRun) float64 { return float64(run.CPU.Microseconds()) })
 				cost = fmt.Sprintf("%.0f | %.1f", cpu, l.median(func(run ScenarioRun) float64 { return run.Written }))
 			}
-			var all []float64
-			for _, run := range l.Runs {
-				all = append(all, l.result(run))
-			}
-			result := fmt.Sprintf(format, median(all), slices.Min(all), slices.Max(all))
+			mid, low, high := l.spread()
+			result := fmt.Sprintf(format, mid, low, high)
 			fmt.Fprintf(w, "| %s | %s | %s | %s | %s |\n", title, l.System, result, ratio, cost)
 		}
 	}

@@ -6,7 +6,8 @@
 //
 //   - Plan.Run measures how quickly they accept mail, using the SMTP load
 //     generator Load.
-//   - Plan.Compare measures end-to-end delivery for a list of Scenarios.
+//   - Plan.Compare measures end-to-end delivery or relaying for a list of
+//     Scenarios.
 //   - Plan.Report runs both, along with the failover benchmarks, and updates
 //     the documentation.
 //
@@ -151,6 +152,8 @@ type Session struct {
 	nc   net.Conn
 	r    *bufio.Reader
 	stop func() bool
+
+	isApplication bool // set by logIn
 }
 
 // Dial connects to an SMTP server and sends EHLO. The connection is closed when

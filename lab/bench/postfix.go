@@ -2,6 +2,8 @@ package bench
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/base64"
 	"errors"
 	"fmt"
 
@@ -29,6 +31,35 @@ func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink, ba
 	}
 	main := fmt.Sprintf(deliveringMain, dir, mailboxes.l.Addr()) + routes
 	return startPostfix(ctx, postfix.Options{Dir: dir, Main: main, Services: deliveringServices})
+}
+
+// startRelayingPostfix starts a Postfix instance that has Dovecot check the
+// applications' passwords against hash, and relays their mail to smartHost.
+// main holds additional settings.
+func startRelayingPostfix(ctx context.Context, dir, smartHost, hash, main string) (*system, error) {
+	sasl, err := postfix.StartSASL(ctx, dir, passwordFile(hash))
+	if err != nil {
+		return nil, err
+	}
+
+	main = fmt.Sprintf(relayingMain, dir, smartHost, sasl.Socket) + main
+	s, err := startPostfix(ctx, postfix.Options{Dir: dir, Main: main, Services: deliveringServices})
+	if err != nil {
+		sasl.Stop()
+		return nil, err
+	}
+
+	pids, stop := s.pids, s.stop
+	s.pids = func() []int { return append(pids(), descendants(sasl.PID)...) }
+	s.stop = func() { stop(); sasl.Stop() }
+	return s, nil
+}
+
+// saltedSHA256 returns a hash of password in Dovecot's cheap SSHA256 scheme.
+func saltedSHA256(password string) string {
+	const salt = "saltsalt"
+	sum := sha256.Sum256([]byte(password + salt))
+	return "{SSHA256}" + base64.StdEncoding.EncodeToString(append(sum[:], salt...))
 }
 
 // startPostfix starts a private Postfix instance with its default disk settings.
@@ -73,7 +104,29 @@ smtpd_tls_chain_files = %[1]s/chains.pem
 tls_preempt_cipherlist = yes
 virtual_transport = lmtp:inet:%[2]s
 `
+	relayingMain = `mydestination =
+smtpd_tls_security_level = encrypt
+smtpd_tls_chain_files = %[1]s/chains.pem
+smtpd_sasl_auth_enable = yes
+smtpd_sasl_type = dovecot
+smtpd_sasl_path = %[3]s
+smtpd_relay_restrictions = permit_sasl_authenticated, reject
+relayhost = %[2]s
+smtp_sasl_auth_enable = yes
+smtp_sasl_password_maps = static:` + providerUser + ":" + password + `
+smtp_sasl_security_options = noanonymous
+smtp_tls_security_level = verify
+smtp_tls_CAfile = %[1]s/` + providerCertificate + `
+smtp_tls_verify_cert_match = ` + serverName + `
+smtp_tls_session_cache_database = btree:%[1]s/data/smtp_scache
+`
+	reusingMain = `smtp_tls_connection_reuse = yes
+smtp_connection_cache_destinations = static:all
+smtp_connection_cache_time_limit = 30s
+connection_cache_ttl_limit = 30s
+`
 	deliveringServices = `tlsmgr unix - - n 1000? 1 tlsmgr
+tlsproxy unix - - n - 0 tlsproxy
 scache unix - - n - 1 scache
 lmtp unix - - n - - lmtp
 smtp unix - - n - - smtp

@@ -28,6 +28,7 @@ type report struct {
 	rounds     int
 	delivered  [][]ScenarioResults // one per entry in scenarios, then realMail with P-256 and with both certificates
 	congested  []ScenarioResults
+	relayed    [][]ScenarioResults // one per entry in relayScenarios
 	accepted   []Row
 	slowSyncs  []Row
 	figures    Figures
@@ -41,19 +42,40 @@ const slowSyncDelay = 2 * time.Millisecond
 // docs/development/benchmarks.md, its chart and the summary in README.md. root
 // is the repository root.
 func (p Plan) Report(ctx context.Context, root string) error {
-	commit, err := currentCommit(root)
+	r, err := p.newReport(root)
 	if err != nil {
 		return err
 	}
-
-	r := report{rounds: p.Rounds}
-	r.conditions = fmt.Sprintf("Measured with mailraft commit `%s` (%s) and Postfix %s on %s (%s)",
-		commit, runtime.Version(), postfix.Version(), describeMachine(p.Dir), time.Now().UTC().Format(time.DateOnly))
 	if err := p.measureAll(ctx, &r); err != nil {
 		return err
 	}
 	p.Out.Write(r.page())
 	return r.save(root)
+}
+
+// ReportRelay is like Report, but only runs the relay's workloads, and only
+// replaces their section of the page.
+func (p Plan) ReportRelay(ctx context.Context, root string) error {
+	r, err := p.newReport(root)
+	if err != nil {
+		return err
+	}
+	if r.relayed, err = p.Compare(ctx, []Key{RSA}, relayScenarios...); err != nil {
+		return err
+	}
+	fmt.Fprint(p.Out, r.relaySection())
+	return r.saveRelaySection(root)
+}
+
+// newReport returns a report that has its conditions, but no results yet.
+func (p Plan) newReport(root string) (report, error) {
+	commit, err := currentCommit(root)
+	if err != nil {
+		return report{}, err
+	}
+	conditions := fmt.Sprintf("Measured with mailraft commit `%s` (%s) and Postfix %s on %s (%s)",
+		commit, runtime.Version(), postfix.Version(), describeMachine(p.Dir), time.Now().UTC().Format(time.DateOnly))
+	return report{conditions: conditions, rounds: p.Rounds}, nil
 }
 
 // currentCommit returns the short name of the commit checked out in dir, with a
@@ -68,6 +90,9 @@ func currentCommit(dir string) (string, error) {
 
 // measureAll runs the benchmarks and stores the results in r.
 func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
+	if r.relayed, err = p.Compare(ctx, []Key{RSA}, relayScenarios...); err != nil {
+		return err
+	}
 	if r.delivered, err = p.Compare(ctx, []Key{RSA}, scenarios...); err != nil {
 		return err
 	}
@@ -104,6 +129,9 @@ func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
 // marker comment.
 var readmeFigures = regexp.MustCompile(`(?m)^<!-- "make bench" writes the next line\. -->\n.*\n`)
 
+// pageFile is the benchmark page's path in the repository.
+const pageFile = "docs/development/benchmarks.md"
+
 // save writes the benchmark page and chart, and updates the README.
 func (r report) save(root string) error {
 	readmeFile := filepath.Join(root, "README.md")
@@ -118,9 +146,25 @@ func (r report) save(root string) error {
 	var chart bytes.Buffer
 	drawChart(&chart, r.bars())
 	return errors.Join(
-		os.WriteFile(filepath.Join(root, "docs/development/benchmarks.md"), r.page(), 0o644),
+		os.WriteFile(filepath.Join(root, pageFile), r.page(), 0o644),
 		os.WriteFile(filepath.Join(root, "docs", "pictures", "benchmarks.svg"), chart.Bytes(), 0o644),
 		os.WriteFile(readmeFile, readme, 0o644))
+}
+
+// saveRelaySection replaces the relay's section of the benchmark page.
+func (r report) saveRelaySection(root string) error {
+	file := filepath.Join(root, pageFile)
+	page, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+
+	before, rest, _ := strings.Cut(string(page), relayHeading)
+	end := strings.Index(rest, "\n## ")
+	if end < 0 {
+		return fmt.Errorf("%s has no section %q; run \"make bench\"", file, strings.TrimSpace(relayHeading))
+	}
+	return os.WriteFile(file, []byte(before+r.relaySection()+rest[end:]), 0o644)
 }
 
 // resultsFor returns both systems' results for s.
@@ -173,13 +217,7 @@ func (r report) bars() []bar {
 func (r report) page() []byte {
 	var w bytes.Buffer
 	fmt.Fprintf(&w, headText, r.conditions, r.rounds)
-	var otherCPU []float64
-	for _, systems := range r.delivered {
-		otherCPU = append(otherCPU, systems[1].median(func(run ScenarioRun) float64 { return run.OtherCPU }))
-	}
-	if median(otherCPU) > maxOtherCPU {
-		w.WriteString(busyText)
-	}
+	w.WriteString(busyWarning(r.delivered))
 	w.WriteString(deliveredText)
 	ScenarioTable(&w, r.delivered)
 	backlog := congestedMail.Backlog
@@ -189,12 +227,27 @@ func (r report) page() []byte {
 	Table(&w, r.accepted)
 	fmt.Fprintf(&w, "\nTo simulate a slower disk, the next test adds %s to every disk sync on both systems:\n\n", slowSyncDelay)
 	Table(&w, r.slowSyncs)
+	w.WriteString(r.relaySection())
 
 	_, busy := r.resultsFor(realMail)
 	r.figures.BusyMemory = int64(busy.median(func(run ScenarioRun) float64 { return float64(run.Memory) }))
 	r.figures.Stored = busy.median(func(run ScenarioRun) float64 { return run.Stored })
 	r.figures.write(&w)
 	return []byte(strings.ReplaceAll(w.String(), "´", "`"))
+}
+
+// busyWarning returns busyText if other programs disturbed mailraft's runs, and
+// "" otherwise.
+func busyWarning(results [][]ScenarioResults) string {
+	var otherCPU []float64
+	for _, systems := range results {
+		mailraft := systems[len(systems)-1]
+		otherCPU = append(otherCPU, mailraft.median(func(run ScenarioRun) float64 { return run.OtherCPU }))
+	}
+	if median(otherCPU) > maxOtherCPU {
+		return busyText
+	}
+	return ""
 }
 
 // Text for the benchmark page. Raw strings can't contain backticks, so we write
@@ -204,9 +257,10 @@ const (
 
 Use this page to compare mailraft's throughput and latency with Postfix's, and to estimate the resources you'll need. Most of ` +
 		`the benchmarks measure the queue on its own, in a standalone cluster of three mailraft processes (members). In a ` +
-		`pair behind Postfix, the bottleneck is [mailbox replication](#mailbox-replication-cost).
+		`pair behind Postfix, the bottleneck is [mailbox replication](#mailbox-replication-cost). If your ` +
+		`applications send through mailraft, see [Relaying](#relaying).
 
-![Speed of mailraft relative to Postfix, summarizing the tables below](../pictures/benchmarks.svg)
+![Speed of mailraft relative to Postfix for mail from the internet](../pictures/benchmarks.svg)
 
 Relative performance varies widely between machines, so run ´make bench´ on your own hardware. It regenerates this entire ` +
 		`page. It requires root, but doesn't affect the host's own Postfix instance.

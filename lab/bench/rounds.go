@@ -13,6 +13,7 @@ import (
 
 	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/mail"
+	"mailraft/lab/internal/provider"
 )
 
 // This file measures how quickly systems accept mail. A machine's speed varies
@@ -82,6 +83,7 @@ type system struct {
 	pids     func() []int
 	stop     func()
 	boundary *loopback.Boundary // nil for Postfix
+	provider *provider.Provider // the smart host; nil unless the system is a relay
 
 	failed int // consecutive runs that had errors and accepted no mail
 }
@@ -344,10 +346,27 @@ func (p Plan) measure(ctx context.Context, s *system, c Cell) (Run, error) {
 type usageSample struct {
 	usage
 	own, busy time.Duration
+	servers   []time.Duration // CPU time of each member, or of Postfix as a whole
 }
 
 func (s *system) sampleUsage() usageSample {
-	return usageSample{usage: usageOf(s.pids()), own: ownTime(), busy: busyTime()}
+	m := usageSample{usage: usageOf(s.pids()), own: ownTime(), busy: busyTime()}
+	if s.boundary == nil {
+		m.servers = []time.Duration{m.cpu}
+		return m
+	}
+	for _, pid := range s.pids() {
+		m.servers = append(m.servers, usageOf([]int{pid}).cpu)
+	}
+	return m
+}
+
+// busiestSince returns the most CPU time that any one server has used since begin.
+func (m usageSample) busiestSince(begin usageSample) (most time.Duration) {
+	for i, cpu := range m.servers {
+		most = max(most, cpu-begin.servers[i])
+	}
+	return most
 }
 
 // otherCPUSince returns the CPU time used since begin by anything other than

@@ -72,7 +72,11 @@ func Start(addr string, config *tls.Config, accounts ...Account) (*Provider, err
 	if err != nil {
 		return nil, err
 	}
+	return Serve(l, config, accounts...), nil
+}
 
+// Serve is like Start, but takes over an existing listener.
+func Serve(l net.Listener, config *tls.Config, accounts ...Account) *Provider {
 	p := &Provider{
 		addr:     l.Addr().String(),
 		accounts: accounts,
@@ -85,7 +89,7 @@ func Start(addr string, config *tls.Config, accounts ...Account) (*Provider, err
 	p.server.TLSConfig = config
 	p.server.ErrorLog = hclog.NewNullLogger().StandardLogger(nil) // broken connections are expected
 	go func() { _ = p.server.Serve(l) }()                         // a failure shows up as missing mail
-	return p, nil
+	return p
 }
 
 // Addr returns the SMTP server's address.
