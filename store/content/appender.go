@@ -71,9 +71,14 @@ func (a *appender) writeBatch(batch []*request) {
 		batch[i] = nil
 	}
 	a.flushWriteBuf()
-	if len(a.unsynced) > 0 {
-		a.syncAndAcknowledge()
+	if len(a.unsynced) == 0 {
+		return
 	}
+
+	if a.failed() == nil {
+		_ = a.stopUnlessDiskFull(a.file.pad(a.SegmentSize)) // the records don't need the padding to fit
+	}
+	a.syncAndAcknowledge()
 }
 
 // appendRecord adds r's record to the open segment. Small records are buffered

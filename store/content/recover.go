@@ -232,7 +232,7 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		if gap.from < scanned.proof {
 			s.reportCorruption("content segment is corrupt", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
-			s.Logger.Info("content segment ends with an incomplete, unacknowledged record",
+			s.Logger.Info("content segment ends with padding or an incomplete, unacknowledged record",
 				"segment", segID.number, "from", gap.from, "to", gap.to)
 		}
 	}

@@ -70,6 +70,7 @@ type segmentFile struct {
 	f         vfs.File
 	end       int64 // offset of the next record
 	syncedEnd int64 // everything before this offset has been synced
+	paddedEnd int64 // end of the last zeros that pad wrote
 }
 
 // createSegment creates the next segment file and writes its header. It syncs
@@ -104,6 +105,33 @@ func (f *segmentFile) write(b []byte) error {
 		return fmt.Errorf("write segment %s at %d: %w", f.segmentID, f.end, err)
 	}
 	f.end += int64(len(b))
+	return nil
+}
+
+const (
+	paddingLen     = 256 << 10
+	minPaddedSize  = 2 * paddingLen // so that a quiet member's short segments stay short
+	maxPaddedBatch = paddingLen / 8 // bytes per sync; with more, too few syncs would share the padding
+)
+
+// zeros is small because Linux caches a large write in one large page, and then
+// counts all of it as written whenever a record changes part of it.
+var zeros [16 << 10]byte
+
+// pad writes zeros after the last record, up to limit, if the next few syncs are
+// likely to stay within them. A sync is much faster if it doesn't grow the file,
+// because the file system then has nothing to commit to its journal.
+func (f *segmentFile) pad(limit int64) error {
+	if f.end <= f.paddedEnd || f.end < minPaddedSize || f.end-f.syncedEnd > maxPaddedBatch {
+		return nil
+	}
+
+	f.paddedEnd = min(f.end+paddingLen, limit)
+	for off := f.end; off < f.paddedEnd; off += int64(len(zeros)) {
+		if _, err := f.f.WriteAt(zeros[:min(int64(len(zeros)), f.paddedEnd-off)], off); err != nil {
+			return fmt.Errorf("pad segment %s at %d: %w", f.segmentID, off, err)
+		}
+	}
 	return nil
 }
 
