@@ -54,6 +54,7 @@ func benchCommand() *cli.Command {
 			benchReportCommand(),
 			benchGrowthCommand(),
 			benchTrackingCommand(),
+			benchCommandsCommand(),
 		},
 	}
 }

@@ -41,6 +41,10 @@ type Options struct {
 	Recipients []string      // mailbox addresses, used round-robin
 	Progress   func(int)     // optional; called with the number of messages added so far
 	Text       func() []byte // returns at least Size bytes of body lines, different on each call
+
+	// Edit, if set, may change the nth message and the outcome of its delivery. A
+	// deferred message stays in the queue.
+	Edit func(n int, s *mail.Submission, o *mail.Outcome)
 }
 
 // batchSize is the number of messages per log write.
@@ -187,8 +191,19 @@ func (h *memberStores) addMessages(from, n int) error {
 	if err != nil {
 		return err
 	}
-	accepts := make([]any, n)
+	accepts, outcomes := make([]any, n), make([]mail.Outcome, n)
 	for i := range subs {
+		outcomes[i] = mail.Outcome{
+			Result:     mail.Delivered,
+			Reply:      *mail.Replyf(250, "2.1.5", "delivered"),
+			Remote:     "192.0.2.9:24",
+			Copy:       "a",
+			Activation: 1,
+			Took:       3,
+		}
+		if h.Edit != nil {
+			h.Edit(from+i, &subs[i], &outcomes[i])
+		}
 		accepts[i] = command.Accept{Submission: subs[i]}
 	}
 	results, err := h.apply(command.KindAccept, accepts)
@@ -197,15 +212,7 @@ func (h *memberStores) addMessages(from, n int) error {
 	}
 	reports := map[mail.MemberID][]mail.AttemptResult{}
 	for i, a := range results {
-		o := mail.Outcome{
-			Result:     mail.Delivered,
-			Reply:      *mail.Replyf(250, "2.1.5", "delivered"),
-			Remote:     "192.0.2.9:24",
-			Copy:       "a",
-			Activation: 1,
-			Took:       3,
-		}
-		reports[subs[i].Primary] = append(reports[subs[i].Primary], mail.AttemptResult{ID: a.ID, Outcomes: []mail.Outcome{o}})
+		reports[subs[i].Primary] = append(reports[subs[i].Primary], mail.AttemptResult{ID: a.ID, Outcomes: outcomes[i : i+1]})
 	}
 	var bodies []any
 	for _, m := range h.voters {
