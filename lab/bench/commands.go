@@ -280,18 +280,41 @@ func (c *Commands) startPrepared(ctx context.Context, queued int) (*loopback.Bou
 	if err != nil {
 		return nil, err
 	}
-	o := loopback.Options{Exe: c.Exes[0], Dir: filepath.Join(c.Dir, fmt.Sprint(queued)), StartTimeout: 2 * time.Minute}
-	from, to := prepared, o.Dir
-	if _, err := os.Stat(prepared); err != nil {
-		if err := prepareBacklog(ctx, o, queued); err != nil {
+	o := loopback.Options{Exe: c.Exes[0], Dir: prepared, StartTimeout: 2 * time.Minute}
+	for _, step := range []struct {
+		name string
+		run  func() error
+	}{
+		{"filled", func() error { return prepareBacklog(ctx, o, queued) }},
+		{"settled", func() error { return settle(ctx, o) }},
+	} {
+		marker := filepath.Join(prepared, step.name) // lets an interrupted run continue
+		if _, err := os.Stat(marker); err == nil {
+			continue
+		}
+		if err := step.run(); err != nil {
 			return nil, err
 		}
-		from, to = o.Dir, prepared
+		if err := os.WriteFile(marker, nil, 0o600); err != nil {
+			return nil, err
+		}
+		fmt.Fprintf(c.Out, "  %s at %s\n", step.name, time.Now().Format(time.TimeOnly))
 	}
-	if out, err := exec.CommandContext(ctx, "cp", "-a", from, to).CombinedOutput(); err != nil {
+
+	o.Dir = filepath.Join(c.Dir, fmt.Sprint(queued))
+	if out, err := exec.CommandContext(ctx, "cp", "-a", prepared, o.Dir).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("copy the cluster: %w: %s", err, out)
 	}
 	return startIdle(ctx, o)
+}
+
+// settle runs a cluster until it has written its tracking records.
+func settle(ctx context.Context, o loopback.Options) error {
+	b, err := startIdle(ctx, o)
+	if err == nil {
+		b.Stop()
+	}
+	return err
 }
 
 // startIdle starts an existing cluster, and waits for its background work to end.
@@ -318,6 +341,9 @@ const (
 // prepareBacklog creates a stopped cluster with the given number of queued
 // messages, and as many finished ones.
 func prepareBacklog(ctx context.Context, o loopback.Options, queued int) error {
+	if err := os.RemoveAll(o.Dir); err != nil {
+		return err
+	}
 	s, err := startBoundary(ctx, o)
 	if err != nil {
 		return err
@@ -357,15 +383,7 @@ func prepareBacklog(ctx context.Context, o loopback.Options, queued int) error {
 		}
 	}
 	members := s.boundary.Members
-	if err := prefill.Fill(ctx, members[0].Dir, []string{members[1].Dir, members[2].Dir}, fill); err != nil {
-		return err
-	}
-
-	b, err := startIdle(ctx, o) // writes the tracking records
-	if err == nil {
-		b.Stop()
-	}
-	return err
+	return prefill.Fill(ctx, members[0].Dir, []string{members[1].Dir, members[2].Dir}, fill)
 }
 
 // editBacklog makes the nth message an application's. Every other one is deferred,
