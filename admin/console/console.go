@@ -145,6 +145,7 @@ type pageRequest struct {
 	snapshot // set by refreshSnapshot
 
 	warnings []string // from the last dry run or change; set by send
+	queueCounts
 }
 
 // loader fetches the data for a page. The request's snapshot has already been

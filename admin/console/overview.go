@@ -130,7 +130,7 @@ func describeAnswers(snap snapshot, answers []api.NamedAnswer) (list []answer) {
 // returns an error, o is incomplete and shouldn't be shown. r.events and
 // r.rates return an empty result if our certificate doesn't permit the request.
 func (r *pageRequest) addHistory(o *overview) error {
-	events, err := r.events.read(r, eventsTTL, "/v1/events", url.Values{"limit": {"30"}})
+	events, err := r.recentEvents()
 	if err != nil {
 		return err
 	}
@@ -331,6 +331,11 @@ func summarizeQuorum(st *api.Status) quorumSummary {
 		v.May = fmt.Sprintf("%d can fail", b.Tolerance)
 	}
 	return v
+}
+
+// recentEvents returns the cluster's latest events, from a cache.
+func (r *pageRequest) recentEvents() (api.List[api.BoundaryEvent], error) {
+	return r.events.read(r, eventsTTL, "/v1/events", url.Values{"limit": {"30"}})
 }
 
 // eventLine is an entry in a list of cluster events.

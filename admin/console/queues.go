@@ -74,10 +74,34 @@ type groupLine struct {
 	Link      string  // URL of the group's message list
 }
 
-// queuesInterval is the time between updates of the Queues page. It's
-// relatively long because each update makes a member count every queued
-// message.
+// queuesInterval is the time between updates of the Queues page.
 const queuesInterval = 5 * time.Second
+
+// queueCounts holds the list that an open Queues page is showing. A member has to
+// read every queued message to build it, so updates reuse it for a while. Loading
+// the page always gets a new one.
+type queueCounts struct {
+	queues     cache[api.List[api.Queue]]
+	groups     cache[api.List[api.QueueGroup]]
+	seenEvents []api.BoundaryEvent // the cluster's latest events at the previous update
+}
+
+// Reusing the list for this long keeps an open page's cost near 0.5% of a core.
+const (
+	queueTTLPerMessage = 2 * time.Millisecond
+	maxQueueTTL        = time.Minute
+)
+
+// queueTTL returns how long r may reuse its list. That's zero after a cluster event,
+// such as an administrator's change.
+func (r *pageRequest) queueTTL() time.Duration {
+	events, err := r.recentEvents()
+	if err != nil || !slices.Equal(events.Items, r.seenEvents) {
+		r.seenEvents = events.Items
+		return 0
+	}
+	return min(time.Duration(r.Status.Queue.Messages)*queueTTLPerMessage, maxQueueTTL)
+}
 
 func (r *pageRequest) loadQueues() (view, error) {
 	p := queuesPage{snapshot: r.snapshot, Groupings: groupings, Grouping: groupings[0]}
@@ -94,12 +118,16 @@ func (r *pageRequest) loadQueues() (view, error) {
 	// The default grouping, at index 0, uses a different endpoint and is handled below.
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
-		list, err := read[api.List[api.QueueGroup]](r, searchTimeout, "/v1/queues/summary", url.Values{"by": {by}})
+		list, err := r.groups.get(r.queueTTL(), func() (api.List[api.QueueGroup], error) {
+			return read[api.List[api.QueueGroup]](r, searchTimeout, "/v1/queues/summary", url.Values{"by": {by}})
+		})
 		p.Groups = describeGroups(r.snapshot, p.Grouping, list.Items)
 		return v, err
 	}
 
-	list, err := read[api.List[api.Queue]](r, searchTimeout, "/v1/queues", nil)
+	list, err := r.queues.get(r.queueTTL(), func() (api.List[api.Queue], error) {
+		return read[api.List[api.Queue]](r, searchTimeout, "/v1/queues", nil)
+	})
 	p.Queues = describeQueues(r.snapshot, list.Items)
 	return v, err
 }

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -47,5 +48,27 @@ func TestQueueShowsDelaysOnOtherMembers(t *testing.T) {
 		if line.Mark != tt.mark || line.Next != tt.next {
 			t.Errorf("%s: got mark %q and next attempt %q, want %q and %q", tt.queue, line.Mark, line.Next, tt.mark, tt.next)
 		}
+	}
+}
+
+func TestOpenQueuesPageRecountsALongQueueAfterAChange(t *testing.T) {
+	for page, route := range map[string]string{"/queues": "/v1/queues", "/queues?by=error": "/v1/queues/summary"} {
+		member := newFakeMember()
+		c := &Console{members: memberPool{clients: []*api.Client{api.NewClient(member.serve(t))}}}
+		r := &pageRequest{Console: c, Request: httptest.NewRequest("GET", page, nil), Status: new(newStatus())}
+		update := func(queued, wantCounts int) {
+			t.Helper()
+			r.Status.Queue.Messages, c.events.loadedAt = queued, time.Time{}
+			if _, err := r.loadQueues(); err != nil || member.countRequests(route) != wantCounts {
+				t.Errorf("%s: counted the queue %d times, want %d (%v)", page, member.countRequests(route), wantCounts, err)
+			}
+		}
+
+		update(100_000, 1)
+		update(100_000, 1)
+		member.set("GET /v1/events", api.List[api.BoundaryEvent]{Items: []api.BoundaryEvent{{Index: 99, Kind: "change"}}})
+		update(100_000, 2)
+		update(100_000, 2)
+		update(0, 3)
 	}
 }
