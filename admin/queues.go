@@ -33,8 +33,12 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	if err != nil {
 		return nil, err
 	}
-	groups, err := c.groupRecipients(selection, api.ByDestination)
-	if err != nil {
+	groups, applications := groupCounts{}, groupCounts{}
+	counts := map[api.Grouping]groupCounts{api.ByDestination: groups}
+	if slices.ContainsFunc(c.view.Settings().Suspended, isApplication) {
+		counts[api.ByApplication] = applications
+	}
+	if err := c.groupRecipients(selection, counts); err != nil {
 		return nil, err
 	}
 
@@ -45,13 +49,6 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 		// from a cache, and must not be modified.
 		d, _ := c.view.SharedDatabase(mail.QueueKey(name).Database())
 		queues[name] = api.Queue{QueueGroup: g.QueueGroup, Switchover: d.PendingSwitchover(c.now)}
-	}
-
-	var applications map[string]*groupCount // takes another scan, which is rarely needed
-	if slices.ContainsFunc(c.view.Settings().Suspended, isApplication) {
-		if applications, err = c.groupRecipients(selection, api.ByApplication); err != nil {
-			return nil, err
-		}
 	}
 
 	for suspension := range c.view.Suspensions() {
@@ -90,8 +87,8 @@ func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
 	if err != nil {
 		return nil, err
 	}
-	groups, err := c.groupRecipients(selection, by)
-	if err != nil {
+	groups := groupCounts{}
+	if err := c.groupRecipients(selection, map[api.Grouping]groupCounts{by: groups}); err != nil {
 		return nil, err
 	}
 
@@ -105,30 +102,32 @@ func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
 	return slices.Values(list), nil
 }
 
-// groupRecipients tallies the selected pending recipients, keyed by group name.
-// by must be one of api.Groupings.
-func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[string]*groupCount, error) {
-	groups := map[string]*groupCount{}
+// groupCounts holds the totals for one grouping, by group name.
+type groupCounts map[string]*groupCount
+
+// groupRecipients adds the selected pending recipients to each grouping in counts.
+func (c *call) groupRecipients(selection *view.Selection, counts map[api.Grouping]groupCounts) error {
+	selection.IsBrief = true
 	for m := range selection.Messages() {
 		if c.ctx.Err() != nil {
-			return nil, c.ctx.Err()
+			return c.ctx.Err()
 		}
 
-		for i := range m.Recipients {
-			rc := &m.Recipients[i]
-			if rc.State != tables.Pending || !selection.MatchRecipient(rc) {
+		for rc := range m.PendingRecipients() {
+			if !selection.MatchRecipient(rc) {
 				continue
 			}
 
-			name := groupName(by, m, rc, selection.Names, c.now)
-			if groups[name] == nil {
-				groups[name] = &groupCount{QueueGroup: newQueueGroup(name)}
+			for by, groups := range counts {
+				name := groupName(by, m, rc, selection.Names, c.now)
+				if groups[name] == nil {
+					groups[name] = &groupCount{QueueGroup: newQueueGroup(name)}
+				}
+				groups[name].add(m, rc, c.now)
 			}
-			groups[name].add(m, rc, c.now)
 		}
 	}
-
-	return groups, nil
+	return nil
 }
 
 // groupName returns the group that m's recipient r falls into.

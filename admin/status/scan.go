@@ -15,9 +15,9 @@ import (
 
 // The status and metrics include queue totals, such as the number of deferred
 // messages. Computing them requires a scan of every active message (one with
-// pending recipients), at a few microseconds each. Monitoring tools poll
-// constantly, so scans are capped and cached to avoid adding load when the
-// queue is already long.
+// pending recipients), at about 15 microseconds of CPU time each. Monitoring
+// tools poll constantly, so scans are capped and cached to avoid adding load
+// when the queue is already long.
 //
 // The scan also detects deliveries that are stuck without an error. A message
 // is overdue if its delivery to a mailbox database has been due for at least
@@ -51,16 +51,30 @@ type scanCache struct {
 // recentQueue returns a queue scan that may be up to a minute old, for metrics
 // and other frequent polling. See monitorCachePolicy.
 func (s *scanCache) recentQueue(v *tables.View) *queueScan {
-	return s.get(monitorCachePolicy, func() *queueScan { return scanQueue(v, maxQueueScan) })
+	return s.scan(v, monitorCachePolicy)
 }
 
-// currentQueue returns a new queue scan, for an administrator who wants to see
-// the effect of a change right away. If the previous scan found a long queue,
+// currentQueue returns a new queue scan, for an administrator who is watching
+// the queue. If the previous scan found a long queue,
 // though, scans are cached according to watchCachePolicy.
 func (s *scanCache) currentQueue(v *tables.View) *queueScan {
 	var p cachePolicy // the zero value disables caching
 	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueueThreshold {
 		p = watchCachePolicy
+	}
+	return s.scan(v, p)
+}
+
+// scan returns a scan of v's queue that's cached according to p, unless an
+// administrator has changed something since.
+func (s *scanCache) scan(v *tables.View, p cachePolicy) *queueScan {
+	if last := s.latest.Load(); last != nil {
+		for e := range v.BoundaryEvents(last.index) {
+			if e.Nonce != 0 {
+				p = cachePolicy{}
+				break
+			}
+		}
 	}
 	return s.get(p, func() *queueScan { return scanQueue(v, maxQueueScan) })
 }
@@ -107,8 +121,9 @@ type queueScan struct {
 	end  time.Time
 	took time.Duration
 
-	// The first three fields are inputs, read from the replicated state before
-	// the scan. now is the timestamp of the last applied log entry.
+	// The first four fields are inputs, read from the replicated state before
+	// the scan. index and now are those of the last applied log entry.
+	index       uint64
 	now         mail.Time
 	quorumSince mail.Time      // when the last quorum outage ended, or zero once the state no longer records it
 	dsnHop      directory.Addr // the notification-next-hop parameter: the relay for all DSNs
@@ -149,6 +164,7 @@ type queueSum struct {
 func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	b, _ := v.Boundary()
 	q := &queueScan{
+		index:         v.Tables.Applied().Index,
 		now:           v.Tables.Applied().Time,
 		quorumSince:   b.QuorumReturned,
 		dsnHop:        v.Params().NotificationNextHop,
@@ -179,25 +195,23 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	return q
 }
 
-// addMessages counts up to maxMessages active messages. The state indexes them
-// by the member responsible for delivery.
+// addMessages counts the oldest active messages, up to maxMessages.
 func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
-	for member := range v.Members() {
-		for m := range v.Active(member.ID) {
-			if q.total.Messages == maxMessages {
-				q.total.Truncated = true
-				return
-			}
-			state := view.StateOf(m, q.now)
-			q.addToTotal(v.Settings(), m, state)
-			q.addToMetricSums(m, state)
-			q.addToDestinations(m)
-			q.addToStuckDSNs(m)
-			q.addToMailboxes(m)
-			q.addToHeld(v.Settings(), m)
-			q.addToRelayBacklog(v, m)
-			q.addToApplications(v.Settings(), m)
+	for m := range v.ScanActive(v.DecodeBrief) {
+		if q.total.Messages == maxMessages {
+			q.total.Truncated = true
+			return
 		}
+
+		state := view.StateOf(m, q.now)
+		q.addToTotal(v.Settings(), m, state)
+		q.addToMetricSums(m, state)
+		q.addToDestinations(m)
+		q.addToStuckDSNs(m)
+		q.addToMailboxes(m)
+		q.addToHeld(v.Settings(), m)
+		q.addToRelayBacklog(v, m)
+		q.addToApplications(v.Settings(), m)
 	}
 }
 

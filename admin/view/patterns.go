@@ -30,6 +30,7 @@ type patterns struct {
 	// subjectWords are whole words that the subject must contain, in lowercase.
 	subjectWords []string
 	subjectParts []string // required subject substrings, for scripts without spaces, such as Chinese
+	words        [][]byte // for MayMatch
 }
 
 // compilePatterns compiles f's text conditions. The error covers all invalid
@@ -56,6 +57,7 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		terms:        api.UnspacedParts(f.Subject),
 		subjectWords: api.SubjectWords(f.Subject),
 		subjectParts: api.UnspacedParts(f.Subject),
+		words:        requiredWords(f),
 	}
 
 	for word := range strings.FieldsSeq(f.Search) {

@@ -107,7 +107,11 @@ var (
 func Cause(reply string) string {
 	const omitted = "…"
 	reply = mailAddress.ReplaceAllString(reply, omitted)
-	words := strings.Fields(localAddress.ReplaceAllString(reply, ""))
+	if strings.Contains(reply, "->") { // the pattern is slow, and we may be called for every queued recipient
+		reply = localAddress.ReplaceAllString(reply, "")
+	}
+
+	words := strings.Fields(reply)
 	for i, word := range words {
 		core := strings.Trim(word, `.,:;!?()<>{}"'`)
 		if i > 0 && isVariable(core) {

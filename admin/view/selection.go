@@ -40,6 +40,8 @@ type Selection struct {
 	// defaults to true. Callers turn it off for changes that could harm mail
 	// the administrator didn't name.
 	Subaddresses bool
+	// IsBrief lets Messages save time with [tables.Tables.DecodeBrief].
+	IsBrief bool
 
 	isTracking       bool // matching tracking records; see NewTrackingSelection
 	byRecipientState bool // States is a recipient-level condition; see ForRecipientsOf
@@ -151,7 +153,7 @@ func (s *Selection) AddPieces() {
 
 	others := *s
 	others.IDs = nil
-	for m := range activeByID(s.view) {
+	for m := range s.view.ScanActive(s.decode) {
 		if parents[m.Parent] && !isListed[m.ID] && others.Match(m) {
 			s.IDs = append(s.IDs, m.ID)
 		}
@@ -213,7 +215,7 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		return s.view.ByMessageID(s.MessageID)
 	// The filter's states, or the default if it has none, rule out finished messages.
 	case s.ActiveOnly():
-		return activeByID(s.view)
+		return s.view.ScanActive(s.decode)
 	// The filter selects the messages that the request created, so only scan
 	// its lifetime. CompletedAt is zero if it may still create more.
 	case s.Request != 0:
@@ -225,7 +227,8 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		// s.Older in the same way, because an ID can be later than the
 		// acceptance time. That happens when a message to a large group is
 		// split into parts.
-		return s.view.Messages(mail.NewID(s.NewerThan.Resolve(s.now), 0 /* index */, 0 /* n */))
+		first := mail.NewID(s.NewerThan.Resolve(s.now), 0 /* index */, 0 /* n */)
+		return s.view.ScanMessages(first, s.decode)
 	}
 }
 
@@ -242,42 +245,17 @@ func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tab
 	}
 }
 
-// activeByID returns the unfinished messages in ID order. The index has a
-// separate sorted list for each primary server, so this is a k-way merge.
-func activeByID(v *tables.View) iter.Seq[*tables.Message] {
-	return func(yield func(*tables.Message) bool) {
-		type head struct {
-			m    *tables.Message
-			next func() (*tables.Message, bool)
-		}
-
-		var heads []head
-		for member := range v.Members() {
-			next, stop := iter.Pull(v.Active(member.ID))
-			defer stop()
-			if m, ok := next(); ok {
-				heads = append(heads, head{m: m, next: next})
-			}
-		}
-
-		for len(heads) > 0 {
-			least := 0
-			for i := range heads {
-				if slices.Compare(heads[i].m.ID[:], heads[least].m.ID[:]) < 0 {
-					least = i
-				}
-			}
-
-			h := &heads[least]
-			if !yield(h.m) {
-				return
-			}
-			var ok bool
-			if h.m, ok = h.next(); !ok {
-				heads = slices.Delete(heads, least, least+1)
-			}
-		}
+// decode returns the message in a row, or nil if it can't match.
+func (s *Selection) decode(k, row []byte) *tables.Message {
+	if !s.MayMatch(row) {
+		return nil
 	}
+
+	// A brief message is enough for the other conditions.
+	if s.Subject == "" && s.Search == "" && s.Client == "" && s.IsBrief {
+		return s.view.DecodeBrief(k, row)
+	}
+	return s.view.DecodeMessage(k, row)
 }
 
 // Match reports whether m matches the filter.
