@@ -268,9 +268,13 @@ func (c *Commands) timeProbes(ctx context.Context, queued int, probes []probe) (
 			err := o.run(ctx, p.text)
 			samples[p] = append(samples[p], float64(time.Since(began)))
 			results[p] = timing{took: time.Duration(median(samples[p])), err: cmp.Or(results[p].err, err)}
+			if ctx.Err() != nil {
+				return nil, ctx.Err()
+			}
+			fmt.Fprintf(c.Out, "  %s: %.0f ms\n", p.text, ms(results[p].took))
 		}
 	}
-	return results, ctx.Err()
+	return results, nil
 }
 
 // startPrepared starts a copy of the cluster with the given queue length, which it
