@@ -77,6 +77,7 @@ func decodeRow(id mail.ID, row []byte) (*recordBody, error) {
 type recipientOutcome struct {
 	Address string                `cbor:"1,keyasint"`
 	State   tables.RecipientState `cbor:"5,keyasint"`
+	Done    mail.Time             `cbor:"8,keyasint"`
 }
 
 // toRecord clears the fields of k that we don't retain, and encodes the rest as
@@ -113,12 +114,16 @@ const (
 	termMessageID   = "m:"
 	termSubject     = "w:"
 	termOutcome     = "o:"
+	termFailure     = "f:" // the hour in which a recipient failed
 	termOrigin      = "g:" // for a resubmission or piece, the original's ID
 )
 
 // termAnyOutcome marks a record whose outcome terms may be out of date, because
 // it isn't always updated when only some of its recipients finish.
 const termAnyOutcome = termOutcome + "*"
+
+// failureTerm returns the term for a failure at the given time.
+func failureTerm(at mail.Time) string { return fmt.Sprint(termFailure, int64(hourOf(at))) }
 
 // termsOf returns a message's index terms, possibly with duplicates.
 func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
@@ -138,6 +143,9 @@ func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 			terms = appendRecipient(terms, r.Address)
 		}
 		terms = append(terms, termOutcome+r.State.String())
+		if isFailure(api.State(r.State.String())) {
+			terms = append(terms, failureTerm(r.Done))
+		}
 		if r.State == tables.Pending && len(outcomes) > 1 {
 			terms = append(terms, termAnyOutcome)
 		}

@@ -61,7 +61,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	}
 
 	p := v.Params()
-	s := searcher{tracker: t, view: v, query: q, selection: selection, tracksSubjects: p.TrackingSubjects}
+	s := searcher{tracker: t, view: v, query: q, selection: selection, tracksSubjects: p.TrackingSubjects, budget: t.sourceBudget}
 	now := v.Applied().Time
 	// The filter asks for messages that are newer than q.NewerThan, older than
 	// q.OlderThan and below the cursor, q.Before. Each is zero if unset.
@@ -90,7 +90,7 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	// can skip the records. ActiveOnly can also be true for a filter without
 	// states, but a tracking search then includes finished messages.
 	if len(q.States) > 0 && q.ActiveOnly() {
-		s.readState(mail.ID{}, before) // active messages are always in the replicated state
+		s.readQueue(before) // active messages are always in the replicated state
 	} else {
 		s.readState(recorded, before)
 		err = s.readRecords(before)
@@ -120,6 +120,7 @@ type searcher struct {
 	since, until   mail.Time // when a message must have arrived or failed; zero if unbounded
 	oldest         mail.Time // earliest arrival that can match
 	tracksSubjects bool
+	budget         time.Duration // for each source
 
 	found        []*tables.Message
 	completeFrom mail.Time // results before this time may be incomplete; zero if no source stopped early
@@ -137,7 +138,7 @@ func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 	// lastRead is the time of the previous ID, or zero until we're below the cursor.
 	var lastRead mail.Time
 	return func(id mail.ID) bool {
-		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(start) >= s.tracker.sourceBudget
+		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(start) >= s.budget
 		if isDone && id.Time() < lastRead {
 			s.completeFrom = max(s.completeFrom, id.Time()+1)
 			return false
@@ -155,15 +156,39 @@ func (s *searcher) readState(after, before mail.ID) {
 	if after.Compare(before) >= 0 {
 		return
 	}
+
 	mayRead := s.beginSource(before)
-	for m := range s.view.MessagesBack(after, before) {
-		// MessagesBack includes after itself, so exclude it here.
-		isTooOld := m.ID == after || m.ID.Time() < max(s.oldest, s.completeFrom)
-		if isTooOld || !mayRead(m.ID) {
+	low, high := tables.Tab(tables.TabMessage).ID(after), tables.Tab(tables.TabMessage).ID(before)
+	for k, row := range s.view.ScanBack(tables.KeyAfter(low), high) {
+		id := tables.LastID(k)
+		if id.Time() < max(s.oldest, s.completeFrom) || !mayRead(id) {
 			return
 		}
-		if s.matches(m) {
+		if !s.selection.MayMatch(row) {
+			continue
+		}
+		if m := s.view.DecodeMessage(k, row); s.matches(m) {
 			s.found = append(s.found, m)
+		}
+	}
+}
+
+// readQueue collects matching active messages with IDs below before. Each primary
+// server's messages are a source of their own.
+func (s *searcher) readQueue(before mail.ID) {
+	members := s.view.Settings().Members
+	s.budget /= time.Duration(max(len(members), 1))
+	for _, member := range members {
+		mayRead := s.beginSource(before)
+		owned := tables.Tab(tables.TabOwner).Member(member.ID)
+		for k := range s.view.ScanBack(owned, slices.Clone(owned).ID(before)) {
+			id := tables.LastID(k)
+			if id.Time() < max(s.oldest, s.completeFrom) || !mayRead(id) {
+				break
+			}
+			if m, ok := s.view.Message(id); ok && s.matches(m) {
+				s.found = append(s.found, m)
+			}
 		}
 	}
 }
@@ -191,16 +216,19 @@ func (s *searcher) readRecords(before mail.ID) error {
 		Since:  max(hourOf(s.oldest), s.completeFrom),
 		Before: mail.NewID(before.Time()+1, 0, 0),
 	}
+	if s.since > s.tracker.resumedAt {
+		query.Terms = append(query.Terms, chooseFailureTerms(s.query.States, s.since, s.view.Applied().Time)...)
+	}
+
 	var decodeErr error
 	err := s.tracker.searchStore(s.onlyID, query, func(r tracking.Record) bool {
 		if !mayRead(r.ID) {
 			return false
 		}
 
-		// ContainsTerms looks for the filter's free-text words. Strings appear
-		// verbatim in the encoded body, so this rules out most records without
-		// decoding them.
-		if r.ID.Compare(before) >= 0 || !s.selection.ContainsTerms(r.Body) {
+		// Rule out most records without decoding them. ContainsTerms is slower,
+		// but also covers the free-text words that aren't ASCII.
+		if r.ID.Compare(before) >= 0 || !s.selection.MayMatch(r.Body) || !s.selection.ContainsTerms(r.Body) {
 			return true
 		}
 

@@ -254,18 +254,22 @@ func TestRecordsOfSubaddressesAreFoundByTheirUser(t *testing.T) {
 	}
 }
 
-func TestFailuresAreFoundByWhenTheyHappened(t *testing.T) {
-	b := newBoundary(t)
-	tr := b.newTracker(1)
-	id := b.accept("gone@example.org", "")
-	follow(t, tr)
-	b.at.Time = b.at.Time.Add(3 * time.Hour)
+func (b *boundary) fail(id mail.ID) {
 	b.apply(func(t *tables.Tx) {
 		e := t.OpenMessage(id)
 		e.Status, e.Finished = tables.StatusAcknowledged, t.Now()
 		e.Recipients[0].State, e.Recipients[0].Done = tables.Failed, t.Now()
 		t.Save(e)
 	})
+}
+
+func TestFailuresAreFoundByWhenTheyHappened(t *testing.T) {
+	b := newBoundary(t)
+	tr := b.newTracker(1)
+	id := b.accept("gone@example.org", "")
+	follow(t, tr)
+	b.at.Time = b.at.Time.Add(3 * time.Hour)
+	b.fail(id)
 
 	failed, at := []api.State{api.StateFailed}, b.at.Time
 	moment := func(d time.Duration) api.Moment { return api.MomentAt(at.Add(d)) }
@@ -310,5 +314,50 @@ func TestQueueIDFindsItsPieces(t *testing.T) {
 	found, err := tr.SearchAll(t.Context(), api.Filter{IDs: []mail.ID{original}, Limit: 10})
 	if err != nil || len(found.Items) != 2 {
 		t.Errorf("found %+v (%v), want the message and its piece", found, err)
+	}
+}
+
+func TestAPollOnlyReadsRecentFailures(t *testing.T) {
+	b := newBoundary(t)
+	counted := &countingState{boundary: b}
+	tr := newTracker(t, counted, 1)
+	var ids []mail.ID
+	for range 10 {
+		ids = append(ids, b.accept("gone@example.org", ""))
+	}
+	for _, id := range ids {
+		b.at.Time = b.at.Time.Add(time.Hour)
+		b.fail(id)
+		b.apply(func(*tables.Tx) {})
+		follow(t, tr)
+	}
+
+	restarted, err := New(tr.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	restarted.sourceBudget = time.Hour
+
+	// After a restart, the earlier records may come from a release without termFailure.
+	poll := api.Filter{States: []api.State{api.StateFailed}, NewerThan: api.MomentAt(b.at.Time.Add(-time.Hour - 5*time.Second))}
+	for tracker, want := range map[*Tracker]int{tr: 2, restarted: len(ids)} {
+		counted.reads = 0
+		if got := search(t, tracker, poll); len(got) != 2 || counted.reads != want {
+			t.Errorf("found %d failures in %d messages, want 2 in %d", len(got), counted.reads, want)
+		}
+	}
+}
+
+func TestASearchForQueuedMailSkipsTheSafetyNet(t *testing.T) {
+	b := newBoundary(t)
+	counted := &countingState{boundary: b}
+	tr := newTracker(t, counted, 1)
+	b.accept("waiting@example.org", "")
+	for range 10 {
+		b.deliver(b.accept("anna@example.org", ""))
+	}
+
+	if got := search(t, tr, api.Filter{States: []api.State{api.StatePending}}); len(got) != 1 || counted.reads != 1 {
+		t.Errorf("found %q in %d messages, want one in one", got, counted.reads)
 	}
 }

@@ -1,9 +1,12 @@
 package tracker
 
 import (
+	"slices"
 	"strings"
+	"time"
 
 	"mailraft/admin/api"
+	"mailraft/internal/mail"
 )
 
 // chooseTerms translates a filter into index terms (see record.go), so that a
@@ -69,4 +72,22 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 		lists = append(lists, append(outcomes, termAnyOutcome))
 	}
 	return lists
+}
+
+// maxFailurePeriod limits chooseFailureTerms, since each hour costs a seek on each day.
+const maxFailurePeriod = 25 * time.Hour
+
+// chooseFailureTerms is like chooseTerms, for the recipients that reached one of states
+// between since and now. It returns nothing unless all the states are failures.
+func chooseFailureTerms(states []api.State, since, now mail.Time) [][]string {
+	isOther := func(s api.State) bool { return !isFailure(s) }
+	if len(states) == 0 || slices.ContainsFunc(states, isOther) || now.Sub(since) > maxFailurePeriod {
+		return nil
+	}
+
+	terms := []string{termAnyOutcome}
+	for at := hourOf(since); at <= now; at = at.Add(time.Hour) {
+		terms = append(terms, failureTerm(at))
+	}
+	return [][]string{terms}
 }

@@ -79,7 +79,11 @@ type Tracker struct {
 	// These copy the search time limits in search_all.go, so that tests can
 	// override them.
 	sourceBudget, maxSearchDuration time.Duration
-	searches                        chan struct{} // semaphore for SearchAll
+
+	// resumedAt is how far the records went at startup. Earlier failures may have
+	// been recorded by a release that didn't index their time.
+	resumedAt mail.Time
+	searches  chan struct{} // semaphore for SearchAll
 
 	followMu sync.Mutex // held by Follow
 	// aged holds the messages that were undelivered and older than the Safety
@@ -128,6 +132,7 @@ func New(c Config) (*Tracker, error) {
 	if err := tables.Dec.Unmarshal(b, &t.pos); err != nil {
 		return nil, fmt.Errorf("decode tracking position: %w", err)
 	}
+	t.resumedAt = t.pos.RecordedUntil
 	return t, nil
 }
 

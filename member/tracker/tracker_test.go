@@ -72,6 +72,7 @@ func (b *boundary) accept(recipient, subject string) (id mail.ID) {
 	b.apply(func(t *tables.Tx) {
 		e := t.Create(mail.Content{ID: mail.ContentID{byte(b.at.Index)}, Size: 100})
 		id, e.Status, e.Primary = e.ID, tables.StatusQueued, 1
+		t.PutMember(tables.Member{ID: e.Primary, Name: "m1"})
 		e.Envelope = mail.Envelope{ReversePath: "Sender@Example.net", Recipients: []string{recipient}}
 		e.Trace = mail.Trace{Address: "192.0.2.7", User: "ann"}
 		e.Fields = mail.Fields{MessageID: fmt.Sprintf("<%d@example.net>", b.at.Index), Subject: subject}
