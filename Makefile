@@ -318,6 +318,7 @@ bench: lab
 		RUNLEVEL=1 apt-get install -qy --no-install-recommends dovecot-core libsasl2-modules
 	bin/mailraft-lab bench report
 	$(MAKE) site-cost
+	bin/mailraft-lab bench commands
 
 ## Compare a pair with Dovecot 2.3's replicator, and update docs/development/benchmarks.md. Requires 4 GB.
 site-cost:
