@@ -184,9 +184,10 @@ func (p *PendingDSN) dsnRecipient() dsn.Recipient {
 }
 
 func (d *Deliverer) newDSN(j *Job, now mail.Time) *dsn.Notification {
+	id, _ := j.OriginalIDAndTime() // the only one that the sender knows
 	return &dsn.Notification{
 		Host:       d.Host,
-		ID:         j.ID,
+		ID:         id,
 		EnvelopeID: j.EnvelopeID,
 		Arrival:    j.Accepted,
 		Expires:    d.expiryOf(j),
@@ -254,7 +255,6 @@ func (d *Deliverer) writeDSN(j *Job, n *dsn.Notification, whole bool, s *mail.Su
 // writeEvent renders n for the webhook of j's application, and describes that in s.
 func writeEvent(j *Job, n *dsn.Notification, s *mail.Submission) (*bytes.Buffer, error) {
 	event := n.Event(j.Application.Name)
-	event.Data.ID, _ = j.OriginalIDAndTime() // the only one that the application knows
 	s.Fields.Subject = event.Type
 	s.Envelope.Webhook, s.Envelope.IsUpdate = j.Application.Webhook, event.Type != dsn.EventFailed
 

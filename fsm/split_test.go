@@ -113,3 +113,21 @@ func TestSplitMessageOutlastsItsQueuedPieces(t *testing.T) {
 		t.Error("the message didn't expire once its pieces were relayed")
 	}
 }
+
+func TestPiecesOfOneMessageAreNoStall(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	s := m.submission(1, m1, m1, m2)
+	s.Envelope.Recipients = numbered("r%d@far.example", 100)
+	id := acceptRelayed(m, oneAtATime, s)
+	deferred := []mail.Outcome{{Result: mail.Deferred, Queue: oneAtATime.Address.Queue(), Next: m.now.Add(time.Hour)}}
+	for _, id := range append(m.row(id).Pieces, id) {
+		m.must(command.KindReport, command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: id, Outcomes: deferred}}})
+	}
+
+	v := m.f.View()
+	defer v.Close()
+	if failures := v.HopRecord(oneAtATime.Address).Failures; len(failures) != 1 {
+		t.Errorf("recorded %d failures, want 1", len(failures))
+	}
+}

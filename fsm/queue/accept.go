@@ -213,14 +213,14 @@ func resolveEnvelope(t *tables.Tx, m *tables.Message) {
 	resolved, pendingGroups := directory.Resolve(lookup, m.Envelope.Recipients, relay, command.RecipientsPerRow)
 	parts := splitByTransactions(t.Tables, resolved)
 	addRecipients(t, m, parts[0])
-	for _, part := range parts[1:] {
-		createPiece(t, m, part)
-	}
-
 	// The sender may have asked for a DSN when a group is expanded (NOTIFY=SUCCESS).
 	addExpansionDSNs(m, resolved, pendingGroups)
-	if len(pendingGroups) > 0 || len(parts) > 1 {
+	if len(pendingGroups) > 0 {
 		BeginExpansion(t, m, pendingGroups)
+	}
+
+	for _, part := range parts[1:] {
+		createPiece(t, m, part)
 	}
 }
 

@@ -24,8 +24,8 @@ import (
 // any point. An address can belong to several groups, so we avoid duplicates by
 // marking each recipient as reached until the expansion is complete.
 //
-// A message that needs many transactions is split when it's accepted (see
-// split.go), and only goes through step 3.
+// A message that needs many transactions has pieces too (see split.go), but those
+// are created and queued by the entry that accepts it.
 
 // BeginExpansion puts m in StatusExpanding, leaving the given groups for later
 // Expand commands. It marks m's existing recipients as reached so that they
@@ -82,8 +82,8 @@ func expandBatch(t *tables.Tx, e *tables.Edit) {
 	}
 }
 
-// createPiece stores a piece of parent with the given recipients, to be queued by
-// queuePieces. The caller must save parent.
+// createPiece stores a piece of parent with the given recipients. If parent is being
+// expanded, the piece waits for queuePieces. The caller must save parent.
 func createPiece(t *tables.Tx, parent *tables.Message, recipients []directory.Resolved) {
 	piece := t.CreateFrom(parent)
 	piece.Status, piece.Parent = tables.StatusPiece, parent.ID
@@ -106,8 +106,12 @@ func createPiece(t *tables.Tx, parent *tables.Message, recipients []directory.Re
 	piece.Envelope.DSNParams = usedDSNParams(piece.Message)
 	piece.Envelope.Recipients = nil
 
-	for i := range piece.Recipients {
-		markReached(t, parent.ID, &piece.Recipients[i])
+	if parent.Status == tables.StatusExpanding {
+		for i := range piece.Recipients {
+			markReached(t, parent.ID, &piece.Recipients[i])
+		}
+	} else {
+		piece.Status, piece.Suspension = tables.StatusQueued, parent.Suspension
 	}
 
 	// The list must be complete, so it stays empty if the expansion began in format 1.

@@ -85,13 +85,13 @@ func recordDeferrals(t *tables.Tx, m *tables.Message, recipients []int, by mail.
 
 	for _, i := range recipients {
 		r := &m.Recipients[i]
-		f := tables.Failure{ID: m.ID, Index: i, At: t.Now()}
+		f := tables.Failure{ID: m.ID, Origin: tables.OriginOf(m), Index: i, At: t.Now()}
 		isNew := r.Attempts == 0
 		own.Deferred = t.Now()
 		switch {
 		case h.NextHop != directory.AnyMX:
 			f.Target = xxhash.Sum64String(directory.AddressKey(mail.WithoutDetail(r.Address)))
-			isRelated := func(x tables.Failure) bool { return x.ID == f.ID || x.Target == f.Target }
+			isRelated := func(x tables.Failure) bool { return x.Origin == f.Origin || x.Target == f.Target }
 			h.Failures = addFailure(h.Failures, f, isRelated)
 			if isNew {
 				own.Failures = addFailure(own.Failures, f, isRelated)

@@ -34,7 +34,7 @@ import (
 //  5. A failed message gets another hold time for as long as its sender may not
 //     know (see tables.Tables.IsKeptForSender), and a resubmission of relayed
 //     mail for as long as its original is kept. So does a message whose pieces
-//     are still queued, since administrators select them by its queue ID.
+//     are still needed (see tables.Tables.IsKeptForPieces).
 
 // Expire applies a KindExpire command. It processes up to c.Rows messages that
 // have reached their hold time, oldest first, and removes those that are no
@@ -195,7 +195,7 @@ func expireMessage(t *tables.Tx, msg *tables.Edit, openRequests []tables.Request
 	case msg.Active() || msg.HoldStart() >= cutoff:
 		// Keep the message: it has pending recipients, or its own hold time
 		// hasn't passed.
-	case t.IsKeptForSender(msg.Message), recordsResend(t.Tables, msg.Message), t.HasActivePiece(msg.Message):
+	case t.IsKeptForSender(msg.Message), recordsResend(t.Tables, msg.Message), t.IsKeptForPieces(msg.Message):
 		msg.KeptAt = t.Now()
 	case msg.Shadow != 0 && msg.Status == tables.StatusFinished:
 		// The message has expired on its primary server, but the shadow server

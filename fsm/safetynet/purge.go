@@ -62,6 +62,8 @@ func KeepReason(t tables.Tables, m *tables.Message, requests []tables.Request) (
 		return "a DSN to its sender is still pending", true
 	case t.IsKeptForSender(m):
 		return "it has failed, and its sender may not have been told", true
+	case t.IsKeptForPieces(m):
+		return "some of its recipients are still queued, or failed without the sender being told", true
 	case recordsResend(t, m):
 		return "it shows that its original or an earlier copy has been resent; purge that first", true
 	case slices.ContainsFunc(m.Recipients, isFailedResubmission) && !isDismissed(t, m.Request):

@@ -11,8 +11,8 @@ import (
 // would take thousands of log entries. The leader therefore looks ahead by itself,
 // and the next Advance starts at the first match.
 
-// maxSkip is how many deliveries FindSkip reads at most. That takes about a second,
-// during which no other request advances.
+// maxSkip limits the recipients in the messages that FindSkip reads. That takes about
+// a second, during which no other request advances.
 const maxSkip = 50_000
 
 // FindSkip returns the stretch of r's scan that comes before its next match, or nil
@@ -29,13 +29,16 @@ func FindSkip(t tables.Tables, r tables.Request, now mail.Time) *command.Skip {
 
 	// Start with small batches, since the very next delivery often matches.
 	skip := &command.Skip{From: r.Cursor, To: r.Cursor}
-	for read, batch := 0, 1; read < maxSkip && !r.Scanned; read, batch = read+batch, min(2*batch, planBatchSize) {
+	for read, batch := 0, 1; read < maxSkip && !r.Scanned; batch = min(2*batch, planBatchSize) {
 		found := nextDeliveries(t, &r, batch)
 		for i, m := range readMessages(t, found) {
-			if m != nil && len(d.matchingIndexes(m, found[i].recipientIndexes)) > 0 {
+			if m == nil {
+				continue
+			}
+			if len(d.matchingIndexes(m, found[i].recipientIndexes)) > 0 {
 				return skip
 			}
-			skip.To = found[i].cursor
+			skip.To, read = found[i].cursor, read+len(m.Recipients)
 		}
 		skip.To, skip.IsEnd = r.Cursor, r.Scanned
 	}

@@ -62,6 +62,7 @@ type Failure struct {
 	Index  int       `cbor:"2,keyasint,omitempty" format:"2"` // into the message's recipients
 	Target uint64    `cbor:"3,keyasint,omitempty" format:"2"` // for counting: a hash of its address, or its MX domain
 	At     mail.Time `cbor:"4,keyasint,omitempty" format:"2"`
+	Origin mail.ID   `cbor:"5,keyasint,omitzero" format:"2"` // for counting: see OriginOf
 }
 
 // Member returns a member's element of h.Members, which it adds if necessary.

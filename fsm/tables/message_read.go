@@ -163,10 +163,11 @@ func (t Tables) Expanding() iter.Seq[mail.ID] { return t.IDs(Tab(tabExpand)) }
 // haven't been queued yet.
 func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.IDs(Tab(tabChild).ID(parent)) }
 
-// HasActivePiece reports whether any of m.Pieces is still queued.
-func (t Tables) HasActivePiece(m *Message) bool {
+// IsKeptForPieces reports whether m must outlast its hold time because one of its
+// pieces does, so that its queue ID can still select that piece.
+func (t Tables) IsKeptForPieces(m *Message) bool {
 	for piece := range LoadEach(slices.Values(m.Pieces), t.Message) {
-		if piece.Active() {
+		if piece.Active() || t.IsKeptForSender(piece) {
 			return true
 		}
 	}

@@ -75,9 +75,10 @@ func decodeRow(id mail.ID, row []byte) (*recordBody, error) {
 // recipientOutcome holds the recipient fields that are indexed. It uses the
 // same field numbers as tables.Recipient.
 type recipientOutcome struct {
-	Address string                `cbor:"1,keyasint"`
-	State   tables.RecipientState `cbor:"5,keyasint"`
-	Done    mail.Time             `cbor:"8,keyasint"`
+	Address  string                `cbor:"1,keyasint"`
+	Original string                `cbor:"2,keyasint"`
+	State    tables.RecipientState `cbor:"5,keyasint"`
+	Done     mail.Time             `cbor:"8,keyasint"`
 }
 
 // toRecord clears the fields of k that we don't retain, and encodes the rest as
@@ -141,6 +142,9 @@ func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 		// that we already added from the envelope.
 		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
 			terms = appendRecipient(terms, r.Address)
+		}
+		if r.Original != "" && !m.Parent.IsZero() { // a piece has no envelope
+			terms = appendRecipient(terms, r.Original)
 		}
 		terms = append(terms, termOutcome+r.State.String())
 		if isFailure(api.State(r.State.String())) {

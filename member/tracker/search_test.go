@@ -304,7 +304,7 @@ func TestQueueIDFindsItsPieces(t *testing.T) {
 	original, piece := b.accept("anna@example.org", ""), b.accept("bob@example.org", "")
 	b.apply(func(t *tables.Tx) {
 		e := t.OpenMessage(piece)
-		e.Parent = original
+		e.Parent, e.Envelope.Recipients, e.Recipients[0].Original = original, nil, "all@example.org"
 		t.Save(e)
 	})
 	b.deliver(original)
@@ -314,6 +314,11 @@ func TestQueueIDFindsItsPieces(t *testing.T) {
 	found, err := tr.SearchAll(t.Context(), api.Filter{IDs: []mail.ID{original}, Limit: 10})
 	if err != nil || len(found.Items) != 2 {
 		t.Errorf("found %+v (%v), want the message and its piece", found, err)
+	}
+	for _, f := range []api.Filter{{Search: "all@example.org"}, {Recipient: "all@example.org"}, {Address: "all@example.org"}} {
+		if got := search(t, tr, f); len(got) != 1 {
+			t.Errorf("%+v found %q, want the piece", f, got)
+		}
 	}
 }
 
