@@ -79,8 +79,15 @@ func queueLarge(rt route, minBytes int64) route {
 		if c.r.ContentLength >= 0 && c.r.ContentLength < minBytes {
 			return handler(c)
 		}
-		c.importSlot <- struct{}{}
-		defer func() { <-c.importSlot }()
+
+		select {
+		case c.importSlot <- struct{}{}:
+			defer func() { <-c.importSlot }()
+		case <-time.After(importReadTimeout):
+			return api.Unavailablef("another import is still running on this member; try again later")
+		case <-c.running.Done():
+			return api.Unavailablef("this member is stopping")
+		}
 
 		conn := http.NewResponseController(c.w)
 		_ = conn.SetReadDeadline(time.Now().Add(importReadTimeout)) // fails only if the connection is closed

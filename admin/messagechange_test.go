@@ -228,7 +228,6 @@ func TestSplitMessageIsShownWhole(t *testing.T) {
 	b.Must(command.KindDirectory, command.Directory{Domains: []directory.Domain{domain}})
 	b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{hop}})
 	id := b.Accept(1, "ann@client.test", 100, strings.Fields(numberedLines("r%d@far.example", 70))...)
-	b.Must(command.KindExpand, command.Expand{ID: id})
 	for i := range 32 { // those that stayed in the original message
 		b.Report(id, mail.Outcome{Recipient: i, Result: mail.Relayed, Queue: "relay/smtp://out:25"})
 	}
@@ -248,5 +247,11 @@ func TestSplitMessageIsShownWhole(t *testing.T) {
 	}
 	if m := get[api.OneMessage](t, c, "/v1/messages/"+id.String()); m.State != api.StateSafetyNet || m.RecipientsDone != 70 {
 		t.Errorf("after removal: %s with %d recipients done", m.State, m.RecipientsDone)
+	}
+
+	found := listAll(t, b, "id", id.String(), "state", "deleted")
+	isRemoval := func(e api.Event) bool { return e.Event == api.TrackAdmin }
+	if len(found) != 1 || !slices.ContainsFunc(found[0].Detail.Events, isRemoval) {
+		t.Errorf("found %+v, want one message with its pieces' outcomes and events", found)
 	}
 }

@@ -24,7 +24,7 @@ func listMessages(c *call) (iter.Seq[api.Message], error) {
 	if err != nil {
 		return nil, err
 	}
-	selection.AddPieces()
+	selection.IsWhole = true
 
 	detail := c.isTrue("detail")
 	return func(yield func(api.Message) bool) {
@@ -182,6 +182,7 @@ func (c *call) findMessageEvents(filter api.Filter) ([]api.Event, error) {
 // liveEvents returns the events of the selected messages in the queue and the
 // Safety Net, and of their resubmissions.
 func liveEvents(v *tables.View, selection *view.Selection) (events []api.Event) {
+	selection.IsWhole = true
 	for m := range selection.Messages() {
 		events = append(events, view.Events(m, selection.Names)...)
 		if selection.MessageID != "" {

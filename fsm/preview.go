@@ -37,8 +37,10 @@ func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, release func()
 //
 // The results are only a prediction, because Raft may apply other entries
 // concurrently. If that causes Try to read inconsistent rows, it stops early
-// and returns fewer results than entries.
+// and returns fewer results than entries. It also does so once their changes take
+// too much memory.
 func (f *FSM) Try(entries [][]byte) (results []command.Result) {
+	const maxBytes = 16 << 20
 	type inconsistentRead struct{ error }
 	t := f.begin()
 	defer t.Batch.Discard()
@@ -53,7 +55,11 @@ func (f *FSM) Try(entries [][]byte) (results []command.Result) {
 			}
 		}
 	}()
+
 	for _, e := range entries {
+		if t.Batch.Size() > maxBytes {
+			break
+		}
 		command.SetTimestamp(e, t.At.Time)
 		t.At.Index++
 		res := applyLog(t, &raft.Log{Index: t.At.Index, Term: t.At.Term, Type: raft.LogCommand, Data: e})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"mailraft/fsm/command"
+	"mailraft/internal/directory"
 
 	"github.com/hashicorp/raft"
 )
@@ -41,5 +42,20 @@ func TestPreviewRemovesNothing(t *testing.T) {
 	other.f.ApplyBatch(slices.Concat(m.log, tail))
 	if other.hash() != want {
 		t.Error("the state differs from that of a member that ran no preview")
+	}
+}
+
+func TestTryStopsBeforeItUsesMuchMemory(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	var entries [][]byte
+	for _, user := range []string{"ann", "bob", "cy"} {
+		mailbox := directory.Mailbox{Address: user + "@example.test", Database: "DB1", Aliases: numbered(user+"%d@example.test", 700)}
+		e, _ := command.Encode(command.KindDirectory, command.Directory{Mailboxes: []directory.Mailbox{mailbox}})
+		entries = append(entries, e)
+	}
+
+	if results := m.f.Try(entries); len(results) != 2 || results[1].Rejected != nil {
+		t.Errorf("got %+v, want two successes of about 10 MB each", results)
 	}
 }

@@ -52,7 +52,7 @@ func TestTimelineNamesTheMessageAPieceWasSplitFrom(t *testing.T) {
 	event := api.Event{Event: api.TrackReceive, Text: "split from " + testID.String()}
 
 	step, _ := rowForEvent(&msg, &event, nil)
-	if want := "Split from message " + testID.String() + ", which was sent to a large group."; step.Text != want {
+	if want := "Split from message " + testID.String() + ", which has many recipients."; step.Text != want {
 		t.Errorf("got %q, want %q", step.Text, want)
 	}
 }

@@ -51,32 +51,39 @@ type scanCache struct {
 // recentQueue returns a queue scan that may be up to a minute old, for metrics
 // and other frequent polling. See monitorCachePolicy.
 func (s *scanCache) recentQueue(v *tables.View) *queueScan {
-	return s.scan(v, monitorCachePolicy)
-}
-
-// currentQueue returns a new queue scan, for an administrator who is watching
-// the queue. If the previous scan found a long queue,
-// though, scans are cached according to watchCachePolicy.
-func (s *scanCache) currentQueue(v *tables.View) *queueScan {
-	var p cachePolicy // the zero value disables caching
-	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueueThreshold {
-		p = watchCachePolicy
-	}
-	return s.scan(v, p)
-}
-
-// scan returns a scan of v's queue that's cached according to p, unless an
-// administrator has changed something since.
-func (s *scanCache) scan(v *tables.View, p cachePolicy) *queueScan {
-	if last := s.latest.Load(); last != nil {
-		for e := range v.BoundaryEvents(last.index) {
-			if e.Nonce != 0 {
-				p = cachePolicy{}
-				break
-			}
+	p := monitorCachePolicy
+	if last := s.latest.Load(); last.predatesChange(v) {
+		p = cachePolicy{}
+		if last.total.Messages >= longQueueThreshold { // a bulk change has many steps, so don't rescan for each
+			p = watchCachePolicy
 		}
 	}
 	return s.get(p, func() *queueScan { return scanQueue(v, maxQueueScan) })
+}
+
+// currentQueue returns a new queue scan, for an administrator who is watching
+// the queue. If the previous scan found a long queue and nothing was changed
+// since, though, scans are cached according to watchCachePolicy.
+func (s *scanCache) currentQueue(v *tables.View) *queueScan {
+	var p cachePolicy // the zero value disables caching
+	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueueThreshold && !last.predatesChange(v) {
+		p = watchCachePolicy
+	}
+	return s.get(p, func() *queueScan { return scanQueue(v, maxQueueScan) })
+}
+
+// predatesChange reports whether an administrator has changed something since q,
+// which may be nil.
+func (q *queueScan) predatesChange(v *tables.View) bool {
+	if q == nil {
+		return false
+	}
+	for e := range v.BoundaryEvents(q.index) {
+		if e.Nonce != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // get returns the cached scan if it's fresh enough for p, and otherwise calls
@@ -195,11 +202,24 @@ func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	return q
 }
 
-// addMessages counts the oldest active messages, up to maxMessages.
+// addMessages counts up to maxMessages active messages. If there are more, it takes
+// the newest and the oldest, so that a flood can't hide the mail that came after it.
 func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
-	for m := range v.ScanActive(v.DecodeBrief) {
-		if q.total.Messages == maxMessages {
-			q.total.Truncated = true
+	var newest mail.ID
+	if v.CountActive(int64(maxMessages)+1) > int64(maxMessages) {
+		q.total.Truncated, newest = true, v.StartOfNewest(maxMessages/2)
+	}
+
+	q.addRange(v, newest, maxMessages)
+	if q.total.Truncated {
+		q.addRange(v, mail.ID{}, maxMessages)
+	}
+}
+
+// addRange counts the active messages from an ID on, until the total is limit.
+func (q *queueScan) addRange(v *tables.View, from mail.ID, limit int) {
+	for m := range v.ScanActive(from, v.DecodeBrief) {
+		if q.total.Messages == limit {
 			return
 		}
 

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"mailraft/admin/admintest"
+	"mailraft/fsm/command"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 func TestScanIsBounded(t *testing.T) {
@@ -85,5 +88,21 @@ func TestUncachedScanWaitsForConcurrentScan(t *testing.T) {
 	})
 	if <-result == old {
 		t.Error("got the previous scan even though caching is disabled")
+	}
+}
+
+func TestHeldFloodDoesNotHideNewerMail(t *testing.T) {
+	b := admintest.New(t)
+	var ids []mail.ID
+	for n := range byte(69) {
+		ids = append(ids, b.AcceptOn(n, mail.MemberID(1+n%3), mail.MemberID(1+(n+1)%3)))
+	}
+	b.Must(command.KindMessage, command.MessageChange{Op: ops.Suspend, IDs: ids[:60]})
+	b.Pass(2 * time.Hour)
+
+	v := b.View()
+	defer v.Close()
+	if total := scanQueue(v, 50).total; total.Messages != 50 || total.Overdue != 9 || !total.Truncated {
+		t.Errorf("counted %d messages, with %d overdue; want 50, truncated, with 9", total.Messages, total.Overdue)
 	}
 }

@@ -2,6 +2,7 @@ package view
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"regexp"
 	"slices"
@@ -107,7 +108,7 @@ func (p *patterns) ContainsTerms(text []byte) bool {
 func (s *Selection) addressesOf(m *tables.Message) []string {
 	addresses := append(slices.Compact([]string{m.Envelope.ReversePath, m.OriginalSender()}), m.OwnEnvelope()...)
 	for i := range m.Recipients {
-		addresses = append(addresses, m.Recipients[i].Address)
+		addresses = append(addresses, m.Recipients[i].Address, cmp.Or(m.Recipients[i].Original, m.Recipients[i].Address))
 		addresses = append(addresses, baseAddresses(s.view, &m.Recipients[i])...)
 	}
 	return addresses

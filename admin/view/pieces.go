@@ -1,6 +1,7 @@
 package view
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 
@@ -61,10 +62,14 @@ func piecesOf(v *tables.View, parent *tables.Message) iter.Seq[*tables.Message] 
 }
 
 // Whole returns m as if it hadn't been split, for display. It has the recipients
-// of m.Pieces too, and is queued for as long as any of them is.
+// and events of m.Pieces too, and is queued for as long as any of them is.
 func Whole(v *tables.View, m *tables.Message) *tables.Message {
+	if len(m.Pieces) == 0 {
+		return m
+	}
+
 	whole := *m
-	whole.Recipients = slices.Clone(m.Recipients)
+	whole.Recipients, whole.Events = slices.Clone(m.Recipients), slices.Clone(m.Events)
 	for piece := range tables.LoadEach(slices.Values(m.Pieces), v.Message) {
 		offset := len(whole.Recipients)
 		for _, r := range piece.Recipients {
@@ -73,6 +78,7 @@ func Whole(v *tables.View, m *tables.Message) *tables.Message {
 			}
 			whole.Recipients = append(whole.Recipients, r)
 		}
+		whole.Events = append(whole.Events, piece.Events[1:]...) // the first only records the split
 
 		switch {
 		case whole.Active():
@@ -83,5 +89,7 @@ func Whole(v *tables.View, m *tables.Message) *tables.Message {
 			whole.Finished = max(whole.Finished, piece.Finished)
 		}
 	}
+
+	slices.SortStableFunc(whole.Events, func(a, b tables.Event) int { return cmp.Compare(a.At, b.At) })
 	return &whole
 }

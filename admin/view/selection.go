@@ -42,6 +42,8 @@ type Selection struct {
 	Subaddresses bool
 	// IsBrief lets Messages save time with [tables.Tables.DecodeBrief].
 	IsBrief bool
+	// IsWhole makes a selection by ID match and return each message's [Whole].
+	IsWhole bool
 
 	isTracking       bool // matching tracking records; see NewTrackingSelection
 	byRecipientState bool // States is a recipient-level condition; see ForRecipientsOf
@@ -155,8 +157,11 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 	switch {
 	case len(s.IDs) > 0:
 		return func(yield func(*tables.Message) bool) {
-			for _, id := range s.IDs {
-				if m, ok := s.view.Message(id); ok && !yield(m) {
+			for m := range tables.LoadEach(slices.Values(s.IDs), s.view.Message) {
+				if s.IsWhole {
+					m = Whole(s.view, m)
+				}
+				if !yield(m) {
 					return
 				}
 			}
@@ -165,7 +170,7 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		return s.view.ByMessageID(s.MessageID)
 	// The filter's states, or the default if it has none, rule out finished messages.
 	case s.ActiveOnly():
-		return s.view.ScanActive(s.decode)
+		return s.view.ScanActive(mail.ID{}, s.decode)
 	// The filter selects the messages that the request created, so only scan
 	// its lifetime. CompletedAt is zero if it may still create more.
 	case s.Request != 0:

@@ -19,9 +19,9 @@ const (
 	maxScanBatches = 4
 )
 
-// ScanActive iterates over all active messages in ID order. It calls decode
-// concurrently and a little ahead, and skips the rows for which that returns nil.
-func (v *View) ScanActive(decode func(k, row []byte) *Message) iter.Seq[*Message] {
+// ScanActive iterates over the active messages in ID order, starting at from. It calls
+// decode concurrently and a little ahead, and skips the rows for which that returns nil.
+func (v *View) ScanActive(from mail.ID, decode func(k, row []byte) *Message) iter.Seq[*Message] {
 	return func(yield func(*Message) bool) {
 		var wg sync.WaitGroup
 		defer wg.Wait() // the caller may close v next
@@ -38,7 +38,7 @@ func (v *View) ScanActive(decode func(k, row []byte) *Message) iter.Seq[*Message
 			return true
 		}
 
-		for keys := range v.activeKeys {
+		for keys := range v.activeKeys(from) {
 			done := make(chan []*Message, 1)
 			pending = append(pending, done)
 			wg.Go(func() {
@@ -68,32 +68,50 @@ func (t Tables) ScanMessages(from mail.ID, decode func(k, row []byte) *Message) 
 	}
 }
 
-// activeKeys yields the keys of the active messages' rows in order, in batches. The
-// index has a sorted list for each primary server, so this is a k-way merge.
-func (t Tables) activeKeys(yield func([][]byte) bool) {
-	var heads []mail.ID
-	var nexts []func() (mail.ID, bool)
-	for member := range t.Members() {
-		next, stop := iter.Pull(t.IDs(Tab(TabOwner).Member(member.ID)))
-		defer stop()
-		if id, ok := next(); ok {
-			heads, nexts = append(heads, id), append(nexts, next)
-		}
-	}
-
-	for len(heads) > 0 {
-		var keys [][]byte
-		for len(heads) > 0 && len(keys) < scanBatchSize {
-			i := slices.Index(heads, slices.MinFunc(heads, mail.ID.Compare))
-			keys = append(keys, Tab(TabMessage).ID(heads[i]))
-
-			var ok bool
-			if heads[i], ok = nexts[i](); !ok {
-				heads, nexts = slices.Delete(heads, i, i+1), slices.Delete(nexts, i, i+1)
+// StartOfNewest returns an ID at or after which there are at most n active messages,
+// and usually nearly that many.
+func (t Tables) StartOfNewest(n int) (start mail.ID) {
+	members := t.Settings().Members
+	for _, m := range members {
+		owned, left := Tab(TabOwner).Member(m.ID), n/len(members)
+		for k := range t.ScanBack(owned, owned.End()) {
+			if left--; left <= 0 {
+				start = slices.MaxFunc([]mail.ID{start, LastID(k)}, mail.ID.Compare)
+				break
 			}
 		}
-		if !yield(keys) {
-			return
+	}
+	return start
+}
+
+// activeKeys iterates over the keys of the active messages' rows in order, in batches.
+// The index has a sorted list for each primary server, so this is a k-way merge.
+func (t Tables) activeKeys(from mail.ID) iter.Seq[[][]byte] {
+	return func(yield func([][]byte) bool) {
+		var heads []mail.ID
+		var nexts []func() (mail.ID, bool)
+		for member := range t.Members() {
+			next, stop := iter.Pull(t.idsBetween(Tab(TabOwner).Member(member.ID).ID(from), Tab(TabOwner).Member(member.ID).End()))
+			defer stop()
+			if id, ok := next(); ok {
+				heads, nexts = append(heads, id), append(nexts, next)
+			}
+		}
+
+		for len(heads) > 0 {
+			var keys [][]byte
+			for len(heads) > 0 && len(keys) < scanBatchSize {
+				i := slices.Index(heads, slices.MinFunc(heads, mail.ID.Compare))
+				keys = append(keys, Tab(TabMessage).ID(heads[i]))
+
+				var ok bool
+				if heads[i], ok = nexts[i](); !ok {
+					heads, nexts = slices.Delete(heads, i, i+1), slices.Delete(nexts, i, i+1)
+				}
+			}
+			if !yield(keys) {
+				return
+			}
 		}
 	}
 }

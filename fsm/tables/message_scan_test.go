@@ -22,7 +22,7 @@ func TestScanActiveMergesTheMembers(t *testing.T) {
 	defer v.Close()
 
 	var got []mail.ID
-	for brief := range v.ScanActive(v.DecodeBrief) {
+	for brief := range v.ScanActive(mail.ID{}, v.DecodeBrief) {
 		m, _ := v.Message(brief.ID)
 		m.Events, m.Fields, m.Content = nil, mail.Fields{}, mail.Content{Size: m.Content.Size}
 		m.Trace = mail.Trace{User: m.Trace.User, Application: m.Trace.Application}
@@ -36,7 +36,8 @@ func TestScanActiveMergesTheMembers(t *testing.T) {
 	}
 
 	var decoded atomic.Int64
-	for range v.ScanActive(func(k, row []byte) *tables.Message { decoded.Add(1); return v.DecodeBrief(k, row) }) {
+	decode := func(k, row []byte) *tables.Message { decoded.Add(1); return v.DecodeBrief(k, row) }
+	for range v.ScanActive(mail.ID{}, decode) {
 		break
 	}
 	if n := decoded.Load(); n > 128 {

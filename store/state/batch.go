@@ -36,6 +36,9 @@ func (b *Batch) Fork() *Batch {
 // pebbleBatch returns b's underlying Pebble batch.
 func pebbleBatch(b *Batch) *pebble.Batch { return b.b.(*pebble.Batch) }
 
+// Size returns the size of the uncommitted changes in bytes.
+func (b *Batch) Size() int { return pebbleBatch(b).Len() }
+
 // Set inserts or overwrites a row.
 func (b *Batch) Set(key, value []byte) { b.checkError(pebbleBatch(b).Set(key, value, nil)) }
 
