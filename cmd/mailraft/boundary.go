@@ -86,7 +86,7 @@ func boundaryTokenCommand() *cli.Command {
 // createToken implements "boundary token". With -o id, it prints just the
 // token, for scripts.
 func createToken(s *session) error {
-	ttl, err := mail.ParseDuration(s.String("ttl"))
+	ttl, err := mail.ParseTypedDuration(s.String("ttl"))
 	if err != nil {
 		return usageError("--ttl: %w", err)
 	}

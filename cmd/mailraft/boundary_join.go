@@ -28,7 +28,7 @@ const joinDescription = "HOST:PORT is any member's cluster address, or a comma-s
 // existing cluster. It requires an empty data directory and a token from
 // "boundary token".
 func boundaryJoinCommand() *cli.Command {
-	timeout := &cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "`TIME` to keep retrying if no member is available"}
+	timeout := durationFlag("timeout", time.Minute, "`TIME` to keep retrying if no member is available")
 	return newCommand("join HOST:PORT",
 		"join this host to an existing cluster\n"+joinDescription+"\n"+setupDescription,
 		surviveHangup(sessionAction(oneArgument, joinBoundary)), append(setupFlags(), timeout, tokenFlag)...)

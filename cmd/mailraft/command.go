@@ -6,8 +6,11 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"mailraft/internal/mail"
 )
 
 // This file provides the constructors for commands. Most take a synopsis and a
@@ -72,4 +75,17 @@ func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // not Ignore, which child processes would inherit
 		return action(c)
 	}
+}
+
+// durationFlag is like cli.DurationFlag, but accepts all of our duration formats. Read
+// it with cli.Context.Duration.
+func durationFlag(name string, value time.Duration, usage string) cli.Flag {
+	return &cli.GenericFlag{Name: name, Value: &typedDuration{value}, Usage: usage}
+}
+
+type typedDuration struct{ time.Duration }
+
+func (d *typedDuration) Set(text string) (err error) {
+	d.Duration, err = mail.ParseTypedDuration(text)
+	return err
 }

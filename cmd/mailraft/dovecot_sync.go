@@ -38,7 +38,7 @@ func dovecotSyncCommand() *cli.Command {
 			"`NAME` of the database to report progress for; if omitted, nothing is reported and this server is treated as active"),
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
-		&cli.DurationFlag{Name: "interval", Value: 4 * time.Second, Usage: "`TIME` between the starts of consecutive sync rounds"},
+		durationFlag("interval", 4*time.Second, "`TIME` between the starts of consecutive sync rounds"),
 		boolFlag("once", "check every mailbox with Dovecot once and exit; the exit code is 0 only if all syncs and reports succeed"),
 		dovecotConfigFlag,
 	}, connectionFlags()...)...))

@@ -138,8 +138,8 @@ func hostServeCommand() *cli.Command {
 			"SIGHUP runs all checks immediately.\n\n"+
 			example("mailraft host serve"),
 		noArguments.checkBefore(serveHost), dovecotConfigFlag,
-		&cli.DurationFlag{Name: "interval", Value: time.Minute, Usage: "`TIME` between checks; slow checks run at multiples of it"},
-		&cli.DurationFlag{Name: "lost-after", Value: time.Hour, Usage: "`TIME` until a failed server's Postfix is deemed lost"})
+		durationFlag("interval", time.Minute, "`TIME` between checks; slow checks run at multiples of it"),
+		durationFlag("lost-after", time.Hour, "`TIME` until a failed server's Postfix is deemed lost"))
 }
 
 func hostStatusCommand() *cli.Command {

@@ -343,6 +343,29 @@ func (d Parameter) Set(p *Params, text string) error {
 	return nil
 }
 
+// Normalize rewrites a value as people type it, such as "3 days", in the syntax that
+// Set accepts. It leaves an invalid value for Set to reject. Values must be normalized
+// before they're proposed, since the state machine only calls Set.
+func (d Parameter) Normalize(text string) string {
+	_, isDuration := d.Value(Params{}).(time.Duration)
+	parts := []string{strings.TrimSpace(text)}
+	switch {
+	case d.Set(new(Params), parts[0]) == nil:
+		return parts[0]
+	case d.field.Name == "RetrySchedule":
+		parts = strings.Split(parts[0], ",")
+	case !isDuration:
+		return parts[0]
+	}
+
+	for i, part := range parts {
+		if duration, err := mail.ParseTypedDuration(part); err == nil {
+			parts[i] = mail.FormatDuration(duration)
+		}
+	}
+	return strings.Join(parts, ",")
+}
+
 // Defaults holds every parameter's default value. It must not be modified.
 var Defaults = func() Params {
 	var p Params

@@ -104,7 +104,7 @@ func (d Duration) MarshalText() ([]byte, error) { return []byte(FormatDuration(m
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Duration) UnmarshalText(b []byte) error {
-	v, err := ParseDuration(string(b))
+	v, err := ParseTypedDuration(string(b))
 	*d = DurationOf(v)
 	return err
 }
@@ -116,7 +116,7 @@ var timeSpan = regexp.MustCompile(`^(?:(\d+)\.)?([01]?\d|2[0-3]):([0-5]\d)(?::([
 
 // ParseDuration is like time.ParseDuration, but also accepts days, as in "2d"
 // or "1d12h", and Exchange Server time spans such as "3.00:00:00". It rejects
-// negative durations.
+// negative durations. The state machine uses it, so what it accepts must never change.
 func ParseDuration(s string) (time.Duration, error) {
 	var days time.Duration
 	// Rewrite an Exchange time span with unit suffixes, turning "1:30" into

@@ -36,7 +36,7 @@ func Init(c config.Config, boundaryName string, overrides map[string]string) (*d
 	// Parameters may be given by their Microsoft Exchange names, so translate those.
 	overrides, err := params.AllFromExchange(overrides)
 	if err == nil {
-		err = checkParameters(overrides)
+		err = normalizeParameters(overrides)
 	}
 	if err != nil {
 		return nil, err
@@ -126,10 +126,11 @@ func NewFounder(c config.Config) (*Founder, error) {
 	}, nil
 }
 
-// checkParameters returns an error if the state machine would reject the
+// normalizeParameters rewrites the values in the syntax that the state machine
+// accepts. It returns an error if the state machine would still reject the
 // parameters. Otherwise the mistake wouldn't be noticed until the member
 // started.
-func checkParameters(overrides map[string]string) error {
+func normalizeParameters(overrides map[string]string) error {
 	p := params.Defaults
 	for name, text := range overrides {
 		def, ok := params.Lookup(name)
@@ -140,7 +141,8 @@ func checkParameters(overrides map[string]string) error {
 			return fmt.Errorf("%s: can only be set once the cluster is running: %s",
 				name, phrase.ShellCommand("mailraft config set", name+"="+text))
 		}
-		if err := def.Set(&p, text); err != nil {
+		overrides[name] = def.Normalize(text)
+		if err := def.Set(&p, overrides[name]); err != nil {
 			return err
 		}
 	}

@@ -337,7 +337,7 @@ func (c *Config) parseQuantities() error {
 	}
 
 	c.Content.ScrubInterval = cmp.Or(c.Content.ScrubInterval, "1d")
-	d, err := mail.ParseDuration(c.Content.ScrubInterval)
+	d, err := mail.ParseTypedDuration(c.Content.ScrubInterval)
 	if err == nil && d == 0 {
 		err = errors.New("must be greater than 0")
 	}

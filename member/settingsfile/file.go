@@ -120,7 +120,7 @@ func withParameters(values params.Params, doc api.Document) (params.Params, erro
 		if !ok {
 			return values, fmt.Errorf("unknown parameter %q; see: mailraft config show", name)
 		}
-		if err := p.Set(&values, cmp.Or(doc.Parameters[name], p.Default)); err != nil {
+		if err := p.Set(&values, cmp.Or(p.Normalize(doc.Parameters[name]), p.Default)); err != nil {
 			return values, err
 		}
 	}

@@ -18,6 +18,7 @@ func TestCheck(t *testing.T) {
 
 	for _, c := range []struct{ content, want string }{
 		{`{"parameters": {"min-voters": "3"}}` + "\n", ""},
+		{`{"parameters": {"safety-net-hold-time": "3 days"}}`, ""},
 		{``, "empty"},
 		{`{"domains": [`, "line 1: domains: the JSON is incomplete"},
 		{`{} {}`, "after the closing brace"},

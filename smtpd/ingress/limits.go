@@ -158,7 +158,7 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 		{"proxy-timeout", "5s", &l.ProxyTimeout, &t.Proxy, 100 * time.Millisecond, time.Minute},
 	} {
 		*setting.text = cmp.Or(*setting.text, setting.fallback)
-		d, err := mail.ParseDuration(*setting.text)
+		d, err := mail.ParseTypedDuration(*setting.text)
 		if err != nil {
 			return fmt.Errorf("%s: %w", setting.key, err)
 		}

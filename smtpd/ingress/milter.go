@@ -83,7 +83,7 @@ func (m *Milter) complete() error {
 		if timeout.text == "" {
 			continue
 		}
-		d, err := mail.ParseDuration(timeout.text)
+		d, err := mail.ParseTypedDuration(timeout.text)
 		if err != nil {
 			return fmt.Errorf("%s: %w", timeout.key, err)
 		}
