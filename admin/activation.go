@@ -114,6 +114,12 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	// CheckActivation has verified that the copy exists.
 	resp.Warnings = activationWarnings(c.view, d, *d.Copy(req.Copy), start, c.now)
 
+	if isKnownHealthy(c.view, d, req.Copy) && req.DryRun { // a real activation mustn't wait for a dead member's report
+		if text := c.Host.Reports(c.ctx).Own().CopyErrors[d.Copy(req.Copy).Addr]; text != "" {
+			resp.Warnings = append(resp.Warnings, "copy "+req.Copy+" is not responding, so delivery may stop: "+text)
+		}
+	}
+
 	// Warn if the administrator's data-through time is later than the one that
 	// replication has reported. This doesn't apply to the active copy, which
 	// gets no reports.
@@ -260,7 +266,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 	if err != nil {
 		return active, api.BadRequestf("after: %q is not an activation number", c.query.Get("after"))
 	}
-	wait, err := mail.ParseDuration(cmp.Or(c.query.Get("wait"), "0"))
+	wait, err := mail.ParseTypedDuration(cmp.Or(c.query.Get("wait"), "0"))
 	if err != nil || wait > maxPollTime {
 		return active, api.BadRequestf("wait: %q is not a duration of at most %s", c.query.Get("wait"), mail.FormatDuration(maxPollTime))
 	}

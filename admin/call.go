@@ -87,7 +87,9 @@ func (c *call) openCaughtUpView() error {
 	c.closeView()
 	if err := c.CatchUp(c.ctx); err != nil {
 		c.Logger.Debug("cannot read the current state", "error", err)
-		return noQuorum("this member cannot confirm that its state is current; no changes made")
+		problem := noQuorum("this member cannot confirm that its state is current; no changes made")
+		problem.Unchanged = true
+		return problem
 	}
 	if err := c.recheckClient(); err != nil {
 		return err

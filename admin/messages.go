@@ -13,23 +13,44 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // This file implements the read-only endpoints for messages in the queue and
 // the Safety Net. The endpoints that modify messages are in messagechange.go.
 
-// listMessages returns the messages that match the query's filter.
+// listMessages returns the messages that match the query's filter. With "by", it only
+// returns those that summarizeQueues counts in the group named "group".
 func listMessages(c *call) (iter.Seq[api.Message], error) {
 	selection, err := c.parseSelection()
 	if err != nil {
 		return nil, err
 	}
 	selection.IsWhole = true
+	if text := c.query.Get("after_id"); text != "" {
+		if selection.After, err = mail.ParseID(text); err != nil {
+			return nil, api.BadRequestf("after_id: %v", err)
+		}
+	}
+
+	by, group := api.Grouping(c.query.Get("by")), c.query.Get("group")
+	if by != "" && !slices.Contains(api.Groupings(), by) {
+		return nil, api.BadRequestf("by: %q is not one of %s", by, ops.List(api.Groupings()))
+	}
+	isInGroup := func(m *tables.Message) bool {
+		return slices.ContainsFunc(m.Recipients, func(r tables.Recipient) bool {
+			return r.State == tables.Pending && groupName(by, m, &r, selection.Names, c.now) == group
+		})
+	}
 
 	detail := c.isTrue("detail")
 	return func(yield func(api.Message) bool) {
 		for m := range selection.Messages() {
-			doc := view.Message(m, selection.Names, c.now)
+			if by != "" && !isInGroup(m) {
+				continue
+			}
+
+			doc := view.Message(c.view, m, selection.Names, c.now)
 			if detail {
 				doc.Detail = view.Detail(c.view, m, selection.Names)
 			}
@@ -57,7 +78,7 @@ func showMessage(c *call) (doc api.OneMessage, err error) {
 	}
 
 	m, n := view.Whole(c.view, m), view.NamesOf(c.view)
-	doc = api.OneMessage{AsOf: c.asOf, Message: view.Message(m, n, c.now)}
+	doc = api.OneMessage{AsOf: c.asOf, Message: view.Message(c.view, m, n, c.now)}
 	doc.Detail = view.Detail(c.view, m, n)
 	return doc, nil
 }

@@ -127,18 +127,20 @@ var parameterDocs = describeParameters()
 
 func describeParameters() map[string]string {
 	docs := map[string]string{
-		"all":     "include finished requests",
-		"before":  "pagination cursor: the ID of the last item in the previous response",
-		"by":      "property to group by",
-		"copy":    "copy name; defaults to the active copy",
-		"detail":  "include recipients and history",
-		"disk":    "include disk usage, which requires scanning all messages",
-		"minutes": "minutes of history to return, up to 10080",
-		"name":    "parameter name; can be repeated",
-		"raw":     "return the content exactly as it was received",
-		"recent":  "allow queue counts that are a few seconds old; intended for frequent polling",
-		"stale":   "back up this member's state even if it may be out of date",
-		"wait":    "how long to wait for a higher activation number, up to 5m",
+		"all":      "include finished requests",
+		"before":   "pagination cursor: the ID of the last item in the previous response",
+		"by":       "property to group by",
+		"group":    "with by, the name of the only group to list, as in the queue summary",
+		"after_id": "pagination cursor: the ID of the last item in the previous response",
+		"copy":     "copy name; defaults to the active copy",
+		"detail":   "include recipients and history",
+		"disk":     "include disk usage, which requires scanning all messages",
+		"minutes":  "minutes of history to return, up to 10080",
+		"name":     "parameter name; can be repeated",
+		"raw":      "return the content exactly as it was received",
+		"recent":   "allow queue counts that are a few seconds old; intended for frequent polling",
+		"stale":    "back up this member's state even if it may be out of date",
+		"wait":     "how long to wait for a higher activation number, up to 5m",
 	}
 	for name, help := range api.FilterHelp {
 		docs[name] = strings.ReplaceAll(help, "`", "")

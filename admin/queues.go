@@ -123,7 +123,7 @@ func (c *call) groupRecipients(selection *view.Selection, counts map[api.Groupin
 				if groups[name] == nil {
 					groups[name] = &groupCount{QueueGroup: newQueueGroup(name)}
 				}
-				groups[name].add(m, rc, c.now)
+				groups[name].add(c.view, m, rc, c.now)
 			}
 		}
 	}
@@ -140,13 +140,13 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, memberNa
 	case api.ByDestination:
 		return string(r.Destination())
 	case api.ByDatabase:
-		return cmp.Or(r.Database, "(none)")
+		return cmp.Or(r.Database, api.NoGroup)
 	case api.BySender:
 		return cmp.Or(m.Envelope.ReversePath, "<>")
 	case api.ByUser:
-		return cmp.Or(m.Trace.User, "(none)")
+		return cmp.Or(m.Trace.User, api.NoGroup)
 	case api.ByApplication:
-		return cmp.Or(m.Trace.Application, "(none)")
+		return cmp.Or(m.Trace.Application, api.NoGroup)
 	case api.ByDomain:
 		if a, err := mail.ParseAddress(r.Address); err == nil {
 			return directory.DomainKey(a.Domain)
@@ -157,7 +157,7 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, memberNa
 			return view.Cause(r.Reply.String())
 		}
 	}
-	return "(none)"
+	return api.NoGroup
 }
 
 type groupCount struct {
@@ -167,7 +167,7 @@ type groupCount struct {
 
 // add counts recipient r of m. A message's recipients must be added
 // consecutively, or the message will be counted more than once.
-func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) {
+func (g *groupCount) add(v *tables.View, m *tables.Message, r *tables.Recipient, now mail.Time) {
 	if g.lastCounted != m.ID {
 		g.lastCounted = m.ID
 		g.Messages++
@@ -183,8 +183,8 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 	if r.Attempts > 0 {
 		g.Deferred++
 	}
-	if g.NextAttempt == 0 || r.NextAttempt < g.NextAttempt {
-		g.NextAttempt = r.NextAttempt
+	if next := view.NextAttempt(v, m, r); next != 0 && (g.NextAttempt == 0 || next < g.NextAttempt) {
+		g.NextAttempt = next
 	}
 	if r.Reply != nil {
 		// Any recipient's reply will do. It needn't be the most recent one.

@@ -24,7 +24,7 @@ func withLimit(names ...string) []string {
 var routeDocs = map[string]routeDoc{
 	"GET /v1/messages": {
 		summary: "List messages",
-		query:   withLimit(append(slices.Clone(api.FilterNames), "detail")...),
+		query:   withLimit(append(slices.Clone(api.FilterNames), "detail", "after_id", "by", "group")...),
 	},
 	"GET /v1/messages/{id}": {summary: "Show a message with its recipients and history"},
 	"GET /v1/messages/{id}/content": {

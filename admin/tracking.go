@@ -32,8 +32,6 @@ func searchTracking(c *call) (found api.Tracked, err error) {
 	return found, err
 }
 
-const defaultTrackingLimit = 50
-
 // parseTracking parses the filter for a tracking search. It returns an error if
 // the filter can't be applied to tracking records.
 func parseTracking(c *call) (f api.Filter, err error) {
@@ -57,7 +55,7 @@ func parseTracking(c *call) (f api.Filter, err error) {
 		return f, api.BadRequestf("cannot search for more than one ID")
 	}
 
-	f.Limit = cmp.Or(f.Limit, defaultTrackingLimit)
+	f.Limit = cmp.Or(f.Limit, api.DefaultTrackingLimit)
 	// Convert relative times to absolute ones, so that every member and every
 	// page of results uses the same time range. Unset times stay unset.
 	f.NewerThan, f.OlderThan = api.MomentAt(f.NewerThan.Resolve(c.now)), api.MomentAt(f.OlderThan.Resolve(c.now))

@@ -76,6 +76,7 @@ func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.Memb
 		Uptime:          mail.DurationOf(time.Since(m.started)),
 		Draining:        m.queue.Stopping(), // shutting down
 		Milters:         report.Milters(m.milters),
+		CopyErrors:      report.CopyErrors(m.mailboxWatch),
 		Unusable:        report.UnusableDestinations(m.fsm, m.id.ID, destinations, m.resolver.FailingSince()),
 		Faults:          mail.ProblemTexts(faults),
 		FaultDetails:    faults,

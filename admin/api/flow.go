@@ -71,6 +71,8 @@ type Rates struct {
 	Deferred  []float64     `json:"deferred"`  // failed attempts per second
 	Rejected  []float64     `json:"rejected"`  // rejected recipients and messages per second
 	Queue     []int         `json:"queue"`     // queue length at the end of the step
+	// Whether a member stopped in this period, which may have lost its last counts.
+	Incomplete bool `json:"incomplete,omitempty"`
 }
 
 // BusyRate is the threshold, in messages per second, for displaying a rate

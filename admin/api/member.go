@@ -57,7 +57,7 @@ type MemberInfo struct {
 	Host       string      `json:"host,omitempty"` // hostname
 	State      MemberState `json:"state"`          // up, down, draining, drained or retired
 	Role       MemberRole  `json:"role"`           // leader, voter or non-voter
-	Since      mail.Time   `json:"since,omitzero"` // when the member last went up or down
+	Since      mail.Time   `json:"since,omitzero"` // when the member last started or changed its state
 	Joined     mail.Time   `json:"joined,omitzero"`
 	JoinedFrom string      `json:"joined_from,omitempty"` // network address that the member joined from
 	InvitedBy  string      `json:"invited_by,omitempty"`  // who created its join token, or join-secret:FINGERPRINT

@@ -1,6 +1,9 @@
 package api
 
-import "mailraft/internal/mail"
+import (
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+)
 
 // This file defines what a member reports about itself: its Raft state, disk,
 // listeners and destinations. None of this is replicated, so members collect it
@@ -54,6 +57,9 @@ type MemberStatus struct {
 	Pressure Pressure              `json:"pressure"`
 	Milters  []Milter              `json:"milters,omitempty"`
 	Unusable []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
+	// the error from each database copy that failed this member's latest check, by
+	// address; the copy's health only changes once that has lasted for failover-after
+	CopyErrors map[directory.Addr]string `json:"copy_errors,omitempty"`
 	// files, settings and listeners that are broken, or would be after a restart
 	Faults []string `json:"faults,omitempty"`
 	// the same faults, each with its kind, subject and fixes; omitted by version 0.9.0

@@ -25,7 +25,7 @@ type Message struct {
 	Application     string    `json:"application,omitempty"` // declared application, or else the login or IP address of submitted mail
 	Accepted        mail.Time `json:"accepted"`
 	Finished        mail.Time `json:"finished,omitzero"`     // when the last recipient reached a final state
-	NextAttempt     mail.Time `json:"next_attempt,omitzero"` // earliest next attempt for any recipient
+	NextAttempt     mail.Time `json:"next_attempt,omitzero"` // earliest next attempt for any recipient that isn't suspended
 	Primary         string    `json:"primary"`               // name of the member responsible for delivery
 	Shadow          string    `json:"shadow,omitempty"`      // name of the member that takes over if the primary fails
 	RecipientsTotal int       `json:"recipients_total"`
@@ -35,9 +35,12 @@ type Message struct {
 	FirstRecipient   string `json:"first_recipient,omitempty"`
 	// last reply for an undelivered recipient, or why the message was
 	// quarantined or marked as poison (set aside for causing internal errors)
-	LastError string  `json:"last_error,omitempty"`
-	Origin    mail.ID `json:"origin,omitzero"`   // for a bounce or resubmission, the original message
-	Request   string  `json:"request,omitempty"` // ID of the resubmit request that created the message
+	LastError string `json:"last_error,omitempty"`
+	// why no pending recipient is attempted, if an administrator has suspended the
+	// message, its application or its queues
+	Suspension string  `json:"suspension,omitempty"`
+	Origin     mail.ID `json:"origin,omitzero"`   // for a bounce or resubmission, the original message
+	Request    string  `json:"request,omitempty"` // ID of the resubmit request that created the message
 	// if mail for a large group was split into several messages, the message
 	// that this one was split from
 	Parent          mail.ID        `json:"parent,omitzero"`
@@ -108,6 +111,17 @@ type Recipient struct {
 	// if the message was resubmitted, this recipient's state in the most recent
 	// resubmission still on record
 	ResubmitState State `json:"resubmit_state,omitempty"`
+	// whether that resubmission, or this message if it is one, was skipped because
+	// the mailbox already had it
+	Duplicate bool `json:"duplicate,omitempty"`
+}
+
+// DescribeResubmission returns the result of r's latest resubmission, or "" if it has none.
+func (r *Recipient) DescribeResubmission() string {
+	if r.Duplicate && r.ResubmitState != "" {
+		return "already in the mailbox"
+	}
+	return string(r.ResubmitState)
 }
 
 // Event is an entry in a message's tracking history.

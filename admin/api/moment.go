@@ -3,6 +3,7 @@ package api
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"time"
 
 	"mailraft/internal/mail"
@@ -35,7 +36,7 @@ func (m *Moment) UnmarshalText(text []byte) error {
 		return nil
 	}
 	hasTimeOfDay := bytes.ContainsRune(text, ':') // don't read 12:30 as an age of 12.5 hours
-	if d, err := mail.ParseDuration(string(text)); err == nil && !hasTimeOfDay {
+	if d, err := mail.ParseTypedDuration(strings.TrimSuffix(string(text), " ago")); err == nil && !hasTimeOfDay {
 		m.ago, m.isAgo = d, true
 		return nil
 	}

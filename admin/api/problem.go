@@ -22,6 +22,8 @@ type Problem struct {
 	// Whether another request changed the same objects first. Read them again,
 	// and repeat the request.
 	Outdated bool `json:"outdated,omitempty"`
+	// Whether nothing was changed, although the status is 5xx.
+	Unchanged bool `json:"unchanged,omitempty"`
 }
 
 // ObjectProblem describes what's wrong with one object in a request.

@@ -32,7 +32,7 @@ type QueueGroup struct {
 	// when the oldest message was accepted
 	Oldest mail.Time `json:"oldest,omitzero"`
 	// earliest time at which a pending recipient is due
-	NextAttempt mail.Time `json:"next_attempt,omitzero"`
+	NextAttempt mail.Time `json:"next_attempt,omitzero"` // omitted if all its mail is suspended
 	// last reply for one of the pending recipients, which may not be the most
 	// recent in the group
 	LastError string `json:"last_error,omitempty"`
@@ -62,6 +62,9 @@ type QueueRequest struct {
 
 // AllQueues is the queue name listed when all queues are suspended.
 const AllQueues = "(all)"
+
+// NoGroup names the group of messages that lack the property, such as an application.
+const NoGroup = "(none)"
 
 // Grouping is a property that a queue summary can group messages by.
 type Grouping string

@@ -1,65 +1,43 @@
 package api
 
 import (
+	"cmp"
+	"errors"
+	"maps"
+	"net/http"
 	"net/netip"
 	"net/url"
-	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"mailraft/internal/mail"
+
+	"golang.org/x/text/unicode/norm"
 )
 
 // This file turns free-text searches, such as "from supplier to anna since
 // Friday", into filters. The web console and the command line do this on the
 // client side, because only they know the user's time zone.
 
-// timePhrase matches phrases that may specify a time. Its groups capture:
-//
-//   - 1: the keyword, "since" or "before"
-//   - 2: the time after the keyword, such as "Friday 13:50" in "since last
-//     Friday 13:50"
-//   - 3: "today" or "yesterday" without a keyword, in which case groups 1 and 2
-//     are empty
-var timePhrase = regexp.MustCompile(`(?i)(?:^| )(?:(since|before) (?:last )?(\S+(?: \d\d?:[\d:]+)?)|(today|yesterday)(?: |$))`)
-
 // punctuation lists the characters trimmed from both ends of a word.
 const punctuation = `,;.!?/"'()[]„“”「」、。`
 
 // ParseSearch converts a free-text search into query parameters for GET
-// /v1/tracking. It recognizes times after "since" and "before", addresses after
-// "from" and "to", queue IDs, and client IP addresses. Everything else goes
+// /v1/tracking. It recognizes times after "since" and "before", parts of addresses
+// after "from" and "to", queue IDs, and client IP addresses. Everything else goes
 // into [Filter.Search]. Times are interpreted in now's time zone.
 func ParseSearch(text string, now time.Time) url.Values {
 	q := url.Values{}
-	text = strings.Join(strings.Fields(text), " ")
+	typed := strings.Fields(text)
 
-	// Extract the times before splitting the text, since they can span several words.
-	text = timePhrase.ReplaceAllStringFunc(text, func(phrase string) string {
-		parts := timePhrase.FindStringSubmatch(phrase)
-		keyword, when := parts[1], strings.Trim(parts[2]+parts[3], punctuation)
-		filter, edge := "newer_than", EdgeStart
-		if strings.EqualFold(keyword, "before") {
-			filter, edge = "older_than", EdgeEnd
-		}
-
-		moment, err := ParseLocalMoment(when, now, edge)
-		if err != nil || moment.IsZero() {
-			return phrase // not a time, so it may be part of the subject
-		}
-
-		value, _ := moment.MarshalText()
-		q.Set(filter, string(value))
-		return " "
-	})
-
-	// Assign each remaining word to a filter based on what it looks like. The
+	// Assign each word to a filter based on what it looks like. The
 	// words "from" and "to" are dropped, and only affect the next word.
 	addressFilters := map[string]string{"from": "sender", "to": "recipient"}
 	var addressFilter string // "sender" or "recipient" if the previous word was "from" or "to"
 	var words []string
-	for word := range strings.FieldsSeq(text) {
+	for _, word := range extractTimes(typed, now, q) {
 		word = strings.Trim(word, punctuation)
 		_, idErr := mail.ParseID(word)
 		_, ipErr := netip.ParseAddr(word)
@@ -72,16 +50,140 @@ func ParseSearch(text string, now time.Time) url.Values {
 			q.Set("id", word)
 		case ipErr == nil:
 			q.Set("client", word)
-		default: // includes non-addresses after "from", as in "Greetings from Rome"
+		case addressFilter != "":
+			q.Set(addressFilter, "*"+word+"*")
+		default:
 			words = append(words, word)
 		}
 		addressFilter = nextAddressFilter
 	}
 
+	if len(words)+len(q) == 0 { // only punctuation or keywords
+		words = typed
+	}
 	if len(words) > 0 {
 		q.Set("search", strings.Join(words, " "))
 	}
 	return q
+}
+
+// extractTimes sets q's period from phrases such as "since last Friday 2pm" and
+// "yesterday", and returns the other words.
+func extractTimes(words []string, now time.Time, q url.Values) (rest []string) {
+	const maxWords = 6 // as in "18 Dec 2026 at 1:50 pm"
+	for i := 0; i < len(words); i++ {
+		filter, edge, first, last := "newer_than", EdgeStart, i+1, min(i+maxWords, len(words)-1)
+		switch strings.ToLower(words[i]) {
+		case "since":
+		case "before":
+			filter, edge = "older_than", EdgeEnd
+		case "today", "yesterday":
+			first, last = i, i
+		default:
+			last = i
+		}
+
+		for ; last >= first; last-- { // the longest phrase wins
+			moment, err := ParseLocalMoment(strings.Trim(strings.Join(words[first:last+1], " "), punctuation), now, edge)
+			if err == nil && !moment.IsZero() {
+				value, _ := moment.MarshalText()
+				q.Set(filter, string(value))
+				break
+			}
+		}
+		if last >= first {
+			i = last
+		} else {
+			rest = append(rest, words[i])
+		}
+	}
+	return rest
+}
+
+// Search returns one page of the messages that match a free-text search and filters,
+// which override it. get must call GET /v1/tracking.
+//
+// [ParseSearch] has to guess what each word means, and gets it wrong for a subject
+// such as "Host 10.1.2.3 is down since 14:30". Unless it only finds plain words, we
+// therefore also look for the text in the subject, and merge the results.
+func Search(text string, filters url.Values, now time.Time, get func(url.Values) (Tracked, error)) (Tracked, error) {
+	search := func(q url.Values) (Tracked, error) {
+		maps.Copy(q, filters)
+		return get(q)
+	}
+
+	q := ParseSearch(text, now)
+	isPlain := len(q) == 0 || len(q) == 1 && q.Has("search") && !slices.ContainsFunc(strings.Fields(q.Get("search")), IsAddress)
+	found, err := search(maps.Clone(q))
+	problem, _ := errors.AsType[*Problem](err)
+	isInvalid := problem != nil && problem.Status == http.StatusBadRequest
+	if isPlain && err == nil || err != nil && !isInvalid {
+		return found, err
+	}
+
+	if err == nil && len(found.Items) == 0 && !found.More && moveNamesToSubject(q) {
+		if other, err := search(q); err == nil && len(other.Items) > 0 {
+			found = other
+		}
+	}
+
+	bySubject, subjectErr := search(querySubject(text))
+	fold := func(s string) string { return strings.Join(strings.Fields(Fold(s)), " ") }
+	bySubject.Items = slices.DeleteFunc(bySubject.Items, func(m Message) bool { return !strings.Contains(fold(m.Subject), fold(text)) })
+	switch {
+	case subjectErr != nil || len(bySubject.Items) == 0: // it fails if subjects aren't tracked
+		return found, err
+	case err != nil:
+		return bySubject, nil
+	}
+	limit, _ := strconv.Atoi(filters.Get("limit")) // the member has checked it
+	return mergePages(found, bySubject, cmp.Or(limit, DefaultTrackingLimit)), nil
+}
+
+// moveNamesToSubject makes q look for the words after "from" and "to" in the subject
+// instead, as in "anna Welcome to Acme". It reports whether there were any.
+func moveNamesToSubject(q url.Values) bool {
+	for _, filter := range []string{"sender", "recipient"} {
+		if name := q.Get(filter); name != "" && !strings.Contains(name, "@") {
+			q.Set("subject", q.Get("subject")+" "+strings.Trim(name, "*"))
+			q.Del(filter)
+		}
+	}
+	return q.Has("subject")
+}
+
+// querySubject returns a query that finds at least the subjects that contain text. Whole
+// words are in the index, but a selection may have cut off the first and last.
+func querySubject(text string) url.Values {
+	words := SubjectWords(norm.NFC.String(text))
+	if len(words) <= 2 {
+		return url.Values{"subject": {text}}
+	}
+	last := len(words) - 1
+	return url.Values{
+		"subject": {strings.Join(slices.Concat(words[1:last], UnspacedParts(text)), " ")},
+		"search":  {words[0] + " " + words[last]},
+	}
+}
+
+// DefaultTrackingLimit is the size of a page of tracking records.
+const DefaultTrackingLimit = 50
+
+// mergePages combines the pages of two searches. The result ends with the one that
+// covers the shorter period, so that the next page has no gap.
+func mergePages(a, b Tracked, limit int) Tracked {
+	if b.More && (!a.More || b.Next.Compare(a.Next) > 0) {
+		a.More, a.Next, a.TimedOut = true, b.Next, b.TimedOut
+	}
+	a.Unreachable = slices.Compact(slices.Sorted(slices.Values(slices.Concat(a.Unreachable, b.Unreachable))))
+
+	a.Items = slices.DeleteFunc(append(a.Items, b.Items...), func(m Message) bool { return a.More && m.ID.Compare(a.Next) < 0 })
+	slices.SortFunc(a.Items, func(x, y Message) int { return y.ID.Compare(x.ID) })
+	a.Items = slices.CompactFunc(a.Items, func(x, y Message) bool { return x.ID == y.ID })
+	if len(a.Items) > limit {
+		a.Items, a.More, a.Next, a.TimedOut = a.Items[:limit], true, a.Items[limit-1].ID, false
+	}
+	return a
 }
 
 // IsAddress reports whether a search term looks like a complete address,
@@ -93,89 +195,4 @@ func IsAddress(word string) bool {
 	isPattern := hasAt && strings.Contains(word, "*")                            // anna@*
 	isMessageID := strings.HasPrefix(word, "<") || strings.Contains(domain, ">") // <1234@host>
 	return hasFullDomain || isPattern || isMessageID
-}
-
-// Edge indicates whether a time is the start or end of an interval. When
-// daylight saving time ends, some local times occur twice. We pick the
-// occurrence that makes the interval longer, so a resubmission won't miss any
-// mail.
-type Edge int
-
-// Interval edges. The values are the direction in which chooseOccurrence looks
-// for another occurrence: backward or forward in time.
-const (
-	EdgeStart Edge = -1
-	EdgeEnd   Edge = 1
-)
-
-// chooseOccurrence returns the first (EdgeStart) or last (EdgeEnd) instant that
-// has the same local time as t. For example, if clocks go back from 03:00 to
-// 02:00, there are two instants called 02:30, an hour apart.
-func (e Edge) chooseOccurrence(t time.Time) time.Time {
-	// Find the UTC offset on the other side of any nearby clock change, and
-	// shift t by the difference. If that gives the same local time, it's the
-	// other occurrence.
-	_, offset := t.Zone()
-	_, otherOffset := t.Add(time.Duration(e) * 3 * time.Hour).Zone() // clocks never go back by more than 3 hours
-	other := t.Add(time.Duration(offset-otherOffset) * time.Second)
-	if other.Format(time.DateTime) == t.Format(time.DateTime) {
-		return other
-	}
-	return t
-}
-
-// ParseLocalMoment is like [ParseMoment], but also accepts dates, day names and
-// times of day in now's time zone. A day without a time means the start of that
-// day, and a time without a day means today. A weekday means its most recent
-// occurrence before today. If the local time is ambiguous, edge determines
-// which occurrence is used.
-func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
-	days := map[string]time.Time{"today": now, "yesterday": now.AddDate(0, 0, -1)}
-	for ago := 1; ago <= 7; ago++ {
-		day := now.AddDate(0, 0, -ago)
-		days[strings.ToLower(day.Weekday().String())] = day
-	}
-
-	// Replace a day name with its date, or prefix a bare time with today's date.
-	local := text
-	name, _, _ := strings.Cut(text, " ")
-	if day, ok := days[strings.ToLower(name)]; ok {
-		local = day.Format(time.DateOnly) + text[len(name):]
-	} else if strings.Contains(name, ":") && !strings.Contains(name, "T") {
-		local = now.Format(time.DateOnly) + " " + text
-	}
-
-	layouts := []string{time.DateOnly, "2.1.2006", "2006-01-02 15:04", time.DateTime, "2006-01-02T15:04", "2006-01-02T15:04:05"}
-	for _, layout := range layouts {
-		if t, err := time.ParseInLocation(layout, local, now.Location()); err == nil {
-			return ParseMoment(edge.chooseOccurrence(t).Format(time.RFC3339))
-		}
-	}
-	return ParseMoment(text)
-}
-
-// maxSubjectWords is the number of words in a subject that are searchable.
-const maxSubjectWords = 24
-
-// isUnspaced reports whether r belongs to a script that doesn't separate words
-// with spaces (Chinese, Japanese and Thai), or that attaches suffixes to them
-// (Korean). Text in these scripts can't be indexed by word.
-func isUnspaced(r rune) bool {
-	return r > unicode.MaxLatin1 && unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Hangul, unicode.Thai)
-}
-
-// SubjectWords returns the lowercased words of subject that are used by the
-// "subject" filter and the tracking index. It returns at most maxSubjectWords.
-func SubjectWords(subject string) []string {
-	isSeparator := func(r rune) bool { return !isPartOfWord(r) || isUnspaced(r) }
-	words := strings.FieldsFunc(strings.ToLower(subject), isSeparator)
-	return words[:min(len(words), maxSubjectWords)]
-}
-
-func isPartOfWord(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
-
-// UnspacedParts returns the runs of Chinese, Japanese, Korean and Thai text in
-// subject, which [SubjectWords] omits.
-func UnspacedParts(subject string) []string {
-	return strings.FieldsFunc(subject, func(r rune) bool { return !isUnspaced(r) })
 }

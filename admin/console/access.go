@@ -98,7 +98,8 @@ func (a *access) protect(h http.Handler) http.Handler {
 
 		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.pathPrefix+"/") {
 			deny(w, http.StatusForbidden,
-				"Access denied. Open the latest URL printed by the console; each one works only once.")
+				"This address is not part of a login. If you are logged in, go back to the console's tab, whose address is private. "+
+					"Otherwise, or if the console was restarted, open the latest URL that it printed.")
 			return
 		}
 
@@ -174,6 +175,10 @@ func (a *access) redeemKey(w http.ResponseWriter, key string) {
 	}
 	a.mu.Unlock()
 
+	if len(key) != len(session) {
+		deny(w, http.StatusForbidden, "This URL is incomplete or has extra characters. Copy exactly what the console printed.")
+		return
+	}
 	if !valid {
 		deny(w, http.StatusForbidden,
 			"This URL has already been used. Open the latest URL printed by the console; each one works only once.")

@@ -14,7 +14,9 @@ func TestLoginLimitSaysToRestartTheConsole(t *testing.T) {
 		a.redeemKey(httptest.NewRecorder(), a.loginKey)
 	}
 
-	for key, want := range map[string]string{a.loginKey: "Restart the console", "wrong": "already been used"} {
+	for key, want := range map[string]string{
+		a.loginKey: "Restart the console", strings.ToLower(a.loginKey[1:]) + "!": "already been used", a.loginKey[1:]: "incomplete",
+	} {
 		w := httptest.NewRecorder()
 		a.redeemKey(w, key)
 		if w.Code != http.StatusForbidden || !strings.Contains(w.Body.String(), want) {

@@ -21,13 +21,12 @@ import (
 type action struct {
 	Title, Text string
 	Fields      []field
-	// Picture is an optional chart of the mail that would be resubmitted.
-	Picture *bars
-	Steps   []string // what will happen, in order
-	Danger  bool     // the change is irreversible or stops mail flow
-	Confirm string   // cluster name to type to confirm data loss, if any; commit must check the "confirm" form value
-	Example string   // placeholder for the reason input
-	Command string   // equivalent command line, without --reason
+	Steps       []string // what will happen, in order
+	Danger      bool     // the change is irreversible or stops mail flow
+	Confirm     string   // cluster name to type to confirm data loss, if any
+	Example     string   // placeholder for the reason input
+	Command     string   // equivalent command line, without --reason
+	AsOf        int64    // for a resubmission, the cluster's time at the preview
 	// Button is the label of the submit button.
 	Button string
 
@@ -36,6 +35,10 @@ type action struct {
 	skipDryRun     bool   // the planner does its own dry run, or the form is incomplete
 	back           string // page to return to if JavaScript is disabled
 }
+
+// HasChoices reports whether the dialog has editable fields, which can affect
+// the preview.
+func (a *action) HasChoices() bool { return slices.ContainsFunc(a.Fields, field.isEditable) }
 
 // commitFunc applies a change and returns a success message for the user. Its
 // argument holds the fields common to all changes: the administrator's name
@@ -50,7 +53,10 @@ type field struct {
 	Help               string   // shown below the input
 	Optional           bool     // may be left empty
 	Options            []option // if set, the field is a drop-down list
+	Error              string   // why Value is invalid
 }
+
+func (f field) isEditable() bool { return f.Type != "" || f.Options != nil }
 
 type option struct{ Value, Text string }
 
@@ -77,58 +83,16 @@ var errNoSuchPage = api.NotFoundf("page not found")
 // actions maps the URL pattern of each supported change to its planner.
 var actions = map[string]planner{
 	"/queues/{op}":               (*pageRequest).planQueue,
-	"/messages/{id}/retry":       (*pageRequest).planRetry,
+	"/messages/{id}/{op}":        (*pageRequest).planMessage,
 	"/messages/{id}/redirect":    (*pageRequest).planRedirect,
-	"/messages/{id}/bounce":      (*pageRequest).planBounce,
 	"/messages/{id}/resend":      (*pageRequest).planResubmitMessage,
 	"/databases/{name}/activate": (*pageRequest).planActivation,
 	"/members/{name}/{op}":       (*pageRequest).planMember,
 	"/requests/new":              (*pageRequest).planResubmitMailbox,
+	"/requests/relayed":          (*pageRequest).planResubmitRelayed,
 	"/requests/{id}/{op}":        (*pageRequest).planRequestChange,
 	"/settings/{name}":           (*pageRequest).planSetting,
 }
-
-// dialog is the template data for an action's confirmation dialog.
-type dialog struct {
-	*action
-	snapshot
-	Path     string // URL that the form posts to
-	Reason   string
-	Warnings []string
-}
-
-// HasChoices reports whether the dialog has editable fields, which can affect
-// the preview.
-func (d *dialog) HasChoices() bool {
-	return slices.ContainsFunc(d.Fields, func(f field) bool { return f.Type != "" || f.Options != nil })
-}
-
-// FullCommand returns the equivalent command line, including the reason if one
-// was given.
-func (d *dialog) FullCommand() string {
-	if d.Reason == "" {
-		return d.Command
-	}
-	return phrase.ShellCommand(d.Command, "--reason", d.Reason)
-}
-
-// loadDialog returns a loader for the confirmation dialog of plan's action.
-func loadDialog(plan planner) loader {
-	return func(r *pageRequest) (view, error) {
-		a, err := plan(r)
-		if err == nil && !a.skipDryRun {
-			_, err = a.commit(api.ChangeRequest{DryRun: true})
-		}
-		if err != nil {
-			return view{}, err
-		}
-		d := &dialog{action: a, snapshot: r.snapshot, Path: r.URL.RequestURI(), Reason: r.FormValue("reason"), Warnings: r.warnings}
-		return view{Title: a.Title, Template: "dialog", Dialog: true, Data: d}, nil
-	}
-}
-
-// maxReasonLen is the maximum length of a reason, in bytes.
-const maxReasonLen = 300
 
 // runAction returns the POST handler for plan's action. It responds in plain
 // text to the page's script, or with a full result page if JavaScript is
@@ -148,8 +112,10 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 			page.Mark = markWarn
 			page.Title = "Result unknown"
 		}
-		for _, warning := range r.warnings {
-			page.Text = strings.TrimSuffix(page.Text, ".") + ". Warning: " + warning
+		if err == nil {
+			for _, warning := range r.last.Warnings {
+				page.Text = strings.TrimSuffix(page.Text, ".") + ". Warning: " + warning
+			}
 		}
 
 		if r.Header.Get("Accept") == "text/plain" {
@@ -185,27 +151,44 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}
 
-	a, err := plan(r)
+	a, err := r.preview(plan)
 	if err != nil {
 		return "", "/", err
+	}
+	if previewed := r.PostFormValue("version"); previewed != "" && previewed != r.last.version(a) {
+		return "", a.back, api.Conflictf("no changes made: something has changed since the preview; check it again")
 	}
 
 	common := api.ChangeRequest{By: r.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
 	if common.Reason == "" && !a.reasonOptional {
 		return "", a.back, api.BadRequestf("a reason is required")
 	}
-	if len(common.Reason) > maxReasonLen {
-		return "", a.back, api.BadRequestf("the reason is longer than %d bytes", maxReasonLen)
+	if err := checkReasonLength(common.Reason); err != nil {
+		return "", a.back, err
+	}
+	// The member checks this too, but its error refers to the --confirm flag.
+	if a.Confirm != "" && !strings.EqualFold(r.confirmation(), a.Confirm) {
+		return "", a.back, api.Conflictf("no changes made: to confirm, type %s", a.Confirm)
 	}
 
 	text, err = a.commit(common)
 	// A 4xx status is a definite rejection. After anything else, the change may
 	// have been applied. That includes a timeout or a lost connection, which
 	// errorStatus maps to 503.
-	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
+	problem, _ := errors.AsType[*api.Problem](err)
+	if err != nil && errorStatus(err) >= http.StatusInternalServerError && (problem == nil || !problem.Unchanged) {
 		err = fmt.Errorf("%w; %w", err, errResultUnknown)
 	}
 	return text, a.back, err
+}
+
+// confirmation returns the cluster name that the user has typed. A link can't supply it.
+func (r *pageRequest) confirmation() string { return strings.TrimSpace(r.PostFormValue("confirm")) }
+
+// requireConfirmation makes the user type the cluster's name to commit a.
+func (r *pageRequest) requireConfirmation(a *action) {
+	a.Confirm = r.Status.Boundary.Name
+	a.Command = phrase.ShellCommand(a.Command, "--confirm", a.Confirm)
 }
 
 // changeBody is a pointer to an API request that embeds api.ChangeRequest.

@@ -104,19 +104,19 @@ func TestEveryActionShowsTheMembersWarnings(t *testing.T) {
 	message := "/messages/" + testID.String()
 	examples := map[string]struct{ page, endpoint string }{
 		"/queues/{op}":               {"/queues/suspend?key=db/DB1", "queues/suspend"},
-		"/messages/{id}/retry":       {message + "/retry", "messages/retry"},
 		"/messages/{id}/redirect":    {message + "/redirect?to=cy@example.test", "messages/redirect"},
-		"/messages/{id}/bounce":      {message + "/bounce", "messages/bounce"},
+		"/messages/{id}/{op}":        {message + "/bounce", "messages/bounce"},
 		"/messages/{id}/resend":      {message + "/resend", "requests"},
 		"/databases/{name}/activate": {"/databases/DB1/activate?copy=b", "databases/DB1/activate"},
 		"/members/{name}/{op}":       {"/members/m2/drain", "members/m2/drain"},
 		"/requests/new":              {"/requests/new?recipient=bob@example.test", "requests"},
+		"/requests/relayed":          {"/requests/relayed?application=shop", "requests"},
 		"/requests/{id}/{op}":        {"/requests/8/cancel", "requests/cancel"},
 		"/settings/{name}":           {"/settings/" + holdTimeParameter + "?value=3d", "parameters"},
 	}
 
 	const warning = "copy b may be empty"
-	reply := map[string]any{"count": 1, "items": []api.ChangeItem{{}}, "start": now - 1000, "warnings": []string{warning}}
+	reply := map[string]any{"count": 1, "items": []api.ChangeItem{{}}, "start": now - 1000, "plan": api.Plan{}, "warnings": []string{warning}}
 	for pattern := range actions {
 		example, ok := examples[pattern]
 		if !ok {
@@ -130,7 +130,7 @@ func TestEveryActionShowsTheMembersWarnings(t *testing.T) {
 		if changes := c.member.takeChanges(); changes != nil {
 			t.Errorf("%s: the preview made changes: %q", pattern, changes)
 		}
-		_, text := c.post(example.page, url.Values{"token": {c.token()}, "reason": {"test"}}, nil)
+		_, text := c.post(example.page, url.Values{"token": {c.token()}, "reason": {"test"}, "confirm": {"example"}}, nil)
 		if len(c.member.takeChanges()) != 1 || strings.Count(text, warning) != 1 {
 			t.Errorf("%s: want one change and one warning, got: %s", pattern, text)
 		}
@@ -145,7 +145,7 @@ func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
 	c.member.set("POST /v1/databases/DB1/activate", api.Activation{Start: now - 1000, Plan: &plan})
 
 	_, page := c.get(c.base + "/databases/DB1/activate?copy=b")
-	for _, want := range []string{"no longer in the Safety Net", "must wait for m3", "3 deliveries will be skipped", "timed out"} {
+	for _, want := range []string{"no longer in the Safety Net", "must wait for m3", "3 deliveries skipped: the mailbox no longer", "timed out"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("dialog is missing %q", want)
 		}

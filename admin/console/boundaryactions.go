@@ -87,35 +87,22 @@ func (r *pageRequest) planActivation() (*action, error) {
 		return a, nil
 	}
 
-	a.Danger = len(r.warnings) > 0
+	a.Danger = len(r.last.Warnings) > 0
 	a.Steps = append([]string{fmt.Sprintf("New mail for %s will go to copy %s at %s.", name, copy, target.Addr)},
 		describeResubmission(r.snapshot, &planned)...)
-
-	// Chart the database's deliveries in the Safety Net, highlighting those
-	// that would be resubmitted.
-	coverage, err := r.cachedCoverage()
-	for _, dbCoverage := range coverage.Items {
-		if dbCoverage.Database == name {
-			a.Picture = new(drawBars(r.snapshot, &dbCoverage, planned.Start, shortBars))
-		}
-	}
-	return a, err
+	return a, nil
 }
 
 // describeResubmission returns the dialog steps that explain what a planned
 // activation would resubmit from the Safety Net.
 func describeResubmission(snap snapshot, planned *api.Activation) []string {
 	since := snap.Minute(planned.Start).Text
-	plan := planned.Plan
-	if plan == nil || plan.Total.Sent == 0 {
-		return []string{
-			"Nothing will be resubmitted because the Safety Net has no deliveries since " + since + ".",
-			"The mailboxes were not checked for older mail.",
-		}
+	if plan := planned.Plan; plan != nil && plan.Total.Matched+plan.Deliveries() > 0 {
+		return []string{describePlan(plan, " since "+since)}
 	}
 	return []string{
-		fmt.Sprintf("%s since %s will be resubmitted (%s, taking %s).",
-			countDeliveries(plan.Total.Sent), since, api.FormatBytes(plan.Total.Bytes), formatAbout(plan.Duration)),
+		"Nothing will be resubmitted because the Safety Net has no deliveries since " + since + ".",
+		"The mailboxes were not checked for older mail.",
 	}
 }
 

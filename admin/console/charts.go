@@ -30,31 +30,30 @@ type chart struct {
 	Unit   string // shown after Now
 	Values string // one per minute, space-separated, with "-" for unknown
 	Start  int    // first value's time, in minutes since midnight in the console's zone, not the browser's
-	// From is the first value's time, which labels the left end of the x axis.
-	From       *timeText
-	Now        string   // number in the caption: the latest known value, unless isSum is set
-	isSum      bool     // Now is the total for the hour
-	Label      string   // description for screen readers
-	Line, Area string   // SVG paths
-	Faults     []string // SVG paths of the vertical lines that mark failures
-	Last       int      // x coordinate of the last minute, and so the chart's width; at least 1
+	// From and Until label the ends of the x axis.
+	From, Until *timeText
+	Now         string   // number in the caption: the latest known value, unless isSum is set
+	isSum       bool     // Now is the total for the hour
+	Label       string   // description for screen readers
+	Line, Area  string   // SVG paths
+	Faults      []string // SVG paths of the vertical lines that mark failures
+	Last        int      // x coordinate of the last minute, and so the chart's width; at least 1
 }
 
 // drawCharts returns the overview's line charts. r has one value per minute
 // (r.Step), which is negative if unknown. faults are the latest member and copy
 // failures since r.Start, and each chart marks them with vertical lines.
 //
-// Rates are normally per second. If the hour was quiet, the charts show counts
-// per minute instead, captioned with the hour's total.
+// The charts show counts per minute, captioned with the hour's total.
 func drawCharts(snap snapshot, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
 	}
 
-	unit, factor := "per second", 1.0
-	if r.IsQuiet() {
-		unit, factor = "in the last hour", r.Step.Std().Seconds()
+	unit, factor := "in this hour", r.Step.Std().Seconds()
+	if r.Incomplete || slices.ContainsFunc(faults, func(e eventLine) bool { return e.Kind != api.EventCopyDown }) {
+		unit = "or more " + unit
 	}
 
 	top := factor * highest(r.Accepted) // minimum y range for all three rates, so a few deferrals don't look like a spike
@@ -63,14 +62,14 @@ func drawCharts(snap snapshot, r api.Rates, faults []eventLine) []chart {
 		for _, rate := range rates {
 			values = append(values, factor*rate)
 		}
-		return drawChart(snap, r, faults, chart{Title: title, Class: class, Unit: unit, isSum: r.IsQuiet()}, values, top)
+		return drawChart(snap, r, faults, chart{Title: title, Class: class, Unit: unit, isSum: true}, values, top)
 	}
 
 	return []chart{
 		drawRate("Accepted", "one", r.Accepted),
 		drawRate("Delivered", "two", r.Delivered),
 		drawRate("Deferred", "three", r.Deferred),
-		drawChart(snap, r, faults, chart{Title: "Queue", Class: "four", Unit: "queued"}, queue, 0),
+		drawChart(snap, r, faults, chart{Title: "Queue", Class: "four", Unit: "at the end"}, queue, 0),
 	}
 }
 
@@ -85,7 +84,7 @@ func drawChart(snap snapshot, r api.Rates, faults []eventLine, c chart, values [
 	top = cmp.Or(max(top, highest(values))*headroom, 1)
 	start := r.Start.Std().In(snap.zone)
 	c.Start = 60*start.Hour() + start.Minute()
-	c.From = snap.Minute(r.Start)
+	c.From, c.Until = snap.Minute(r.Start), snap.Minute(r.Start.Add(time.Duration(len(values))*r.Step.Std()))
 	c.Last = max(len(values)-1, 1)
 
 	isKnown := func(i int) bool { return i >= 0 && i < len(values) && values[i] >= 0 }
@@ -126,7 +125,7 @@ func drawChart(snap snapshot, r api.Rates, faults []eventLine, c chart, values [
 	c.Label = c.Title + ", last hour: unknown"
 	if len(known) > 0 {
 		c.Now = formatRate(known[len(known)-1])
-		c.Label = fmt.Sprintf("%s, last hour: now %s, highest %s, lowest %s",
+		c.Label = fmt.Sprintf("%s, last hour: latest %s, highest %s, lowest %s",
 			c.Title, c.Now, formatRate(slices.Max(known)), formatRate(slices.Min(known)))
 		if c.isSum {
 			c.Now = formatRate(sum)
@@ -151,8 +150,8 @@ type safetyNetPanel struct {
 	Lanes  []lane // one per passive copy
 }
 
-// lane is a horizontal strip below the bar chart. It divides the same time span
-// into the part that a copy has and the part it may be missing.
+// lane is a horizontal strip below the bar chart. It divides the deliveries into
+// those that a copy has and those it may be missing.
 type lane struct {
 	api.MissingMail
 	Dead         bool   // the copy is down
@@ -187,8 +186,7 @@ func busiestPanels(panels []safetyNetPanel) []safetyNetPanel {
 // drawSafetyNet builds the panel for one database from c, the summary of its
 // deliveries in the Safety Net. Each entry in c.Missing gives the time from
 // which one passive copy may be missing mail. The bars are hatched from the
-// latest of those times, so they highlight what even the most up-to-date copy
-// would need.
+// earliest of those times.
 func drawSafetyNet(snap snapshot, c *api.Coverage) safetyNetPanel {
 	p := safetyNetPanel{Coverage: *c}
 	database := snap.Status.LookupDatabase(c.Database)
@@ -197,20 +195,16 @@ func drawSafetyNet(snap snapshot, c *api.Coverage) safetyNetPanel {
 	}
 	hatchFrom := snap.Now.Add(time.Hour) // in the future, so nothing is hatched if there are no passive copies
 	for _, missing := range c.Missing {
-		p.Lanes = append(p.Lanes, drawLane(snap, c, missing, database))
-		if len(p.Lanes) == 1 || missing.Start > hatchFrom {
-			hatchFrom = missing.Start
-		}
+		p.Lanes = append(p.Lanes, drawLane(c, missing, database))
+		hatchFrom = min(hatchFrom, missing.Start)
 	}
-	p.Bars = drawBars(snap, c, hatchFrom, tallBars)
+	p.Bars = drawBars(snap, c, hatchFrom)
 	return p
 }
 
 // drawLane builds the lane for one passive copy. database may be nil.
-func drawLane(snap snapshot, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
-	first, _ := hoursShown(snap, c)
-	// The share can fall outside [0, 1], but percent clamps it.
-	hasShare := missing.Start.Sub(first).Seconds() / snap.Now.Sub(first).Seconds()
+func drawLane(c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
+	hasShare := 1 - float64(missing.Deliveries)/float64(max(c.Deliveries, 1))
 	return lane{
 		MissingMail: missing,
 		Dead:        database != nil && database.LookupCopy(missing.Copy).IsDead(),
@@ -222,28 +216,20 @@ func drawLane(snap snapshot, c *api.Coverage, missing api.MissingMail, database 
 // bars is a bar chart of deliveries per hour. Horizontal positions and widths
 // are percentages of the chart's width, and vertical ones are in pixels.
 type bars struct {
-	Label  string
-	Height int
-	Bars   []bar
-	Days   []barLabel // date labels, one below each midnight
-	TextY  int        // y coordinate of the date labels
+	Label string
+	Bars  []bar
+	Days  []barLabel // date labels, one below each midnight
+	TextY int        // y coordinate of the date labels
 }
 
-// bar represents one hour. The part that a copy may be missing is hatched.
+// bar represents one hour.
 type bar struct {
-	Title              string
-	X, Y, Height       string
-	Width              string // width of the solid part; empty if there is none
-	MissingX, MissingW string // position and width of the hatched part; empty if there is none
+	Title               string
+	X, Y, Width, Height string
+	MayBeMissing        bool // a copy may be missing some of the hour's deliveries
 }
 
 type barLabel struct{ X, Text string }
-
-// Bar chart heights, in pixels.
-const (
-	tallBars  = 64
-	shortBars = 36 // drawn without date labels
-)
 
 // minHours is the minimum span of a bar chart. It keeps a new database's few
 // bars from being stretched across the whole chart.
@@ -260,11 +246,12 @@ func hoursShown(snap snapshot, c *api.Coverage) (first mail.Time, hours int) {
 	return first, int(last.Sub(first).Hours()) + 1
 }
 
-// drawBars charts c's deliveries per hour, hatching those made since hatchFrom.
-// c.Hours has an entry for every hour, even one without deliveries, oldest
-// first. height is tallBars or shortBars.
-func drawBars(snap snapshot, c *api.Coverage, hatchFrom mail.Time, height int) bars {
-	b := bars{Label: "Deliveries to " + c.Database + " by hour", Height: height, TextY: height + 16}
+// drawBars charts c's deliveries per hour, hatching the hours that end after
+// hatchFrom. c.Hours has an entry for every hour, even one without deliveries,
+// oldest first.
+func drawBars(snap snapshot, c *api.Coverage, hatchFrom mail.Time) bars {
+	const height = 64 // pixels
+	b := bars{Label: "Deliveries to " + c.Database + " by hour", TextY: height + 16}
 	maxDeliveries := 1
 	for _, h := range c.Hours {
 		maxDeliveries = max(maxDeliveries, h.Deliveries)
@@ -276,24 +263,17 @@ func drawBars(snap snapshot, c *api.Coverage, hatchFrom mail.Time, height int) b
 
 	for _, h := range c.Hours {
 		barHeight := max(1, float64(h.Deliveries)/float64(maxDeliveries)*float64(height-2))
-		hatched := min(max(1-hatchFrom.Sub(h.Hour).Hours(), 0), 1) // fraction of the hour that falls after hatchFrom
 		x := h.Hour.Sub(first).Hours() * hourWidth
-		hourBar := bar{
-			Title:  snap.Minute(h.Hour).Text + ": " + countDeliveries(h.Deliveries),
-			X:      percent(x),
-			Y:      fmt.Sprintf("%.1f", float64(height)-barHeight),
-			Height: fmt.Sprintf("%.1f", barHeight),
-		}
-		if hatched < 1 {
-			hourBar.Width = percent(barWidth * (1 - hatched))
-		}
-		if hatched > 0 {
-			hourBar.MissingX = percent(x + barWidth*(1-hatched))
-			hourBar.MissingW = percent(barWidth * hatched)
-		}
+		b.Bars = append(b.Bars, bar{
+			Title:        snap.Minute(h.Hour).Text + ": " + countDeliveries(h.Deliveries),
+			X:            percent(x),
+			Y:            fmt.Sprintf("%.1f", height-barHeight),
+			Width:        percent(barWidth),
+			Height:       fmt.Sprintf("%.1f", barHeight),
+			MayBeMissing: h.Hour.Add(time.Hour) > hatchFrom,
+		})
 
-		b.Bars = append(b.Bars, hourBar)
-		if height == tallBars && h.Hour.Std().In(snap.zone).Hour() == 0 {
+		if h.Hour.Std().In(snap.zone).Hour() == 0 {
 			b.Days = append(b.Days, barLabel{X: percent(x), Text: snap.format(h.Hour, "Mon 2 Jan")})
 		}
 	}

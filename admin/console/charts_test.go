@@ -7,10 +7,10 @@ import (
 	"mailraft/admin/api"
 )
 
-func TestChartUnitDependsOnTraffic(t *testing.T) {
+func TestChartShowsTheHoursTotal(t *testing.T) {
 	for want, accepted := range map[string][]float64{
-		"5 in the last hour": {api.RatesUnknown, 2.0 / 60, 3.0 / 60, 0},
-		"2.5 per second":     {api.RatesUnknown, 0, 2.5},
+		"5 in this hour":   {api.RatesUnknown, 2.0 / 60, 3.0 / 60, 0},
+		"150 in this hour": {api.RatesUnknown, 0, 2.5},
 	} {
 		c := drawCharts(snapshot{clock: newClock(now)}, api.Rates{Step: 60_000, Accepted: accepted}, nil)[0]
 		if got := c.Now + " " + c.Unit; got != want {

@@ -58,7 +58,9 @@ type Console struct {
 	rates    cache[api.Rates]
 	coverage cache[api.CoverageList]
 	events   cache[api.List[api.BoundaryEvent]]
-	seenMail atomic.Bool // set by hasSeenMail once the cluster has had mail, the last step of the setup checklist
+
+	memberName atomic.Pointer[string] // of the member that last sent its status
+	seenMail   atomic.Bool            // set by hasSeenMail once the cluster has had mail, the last step of the setup checklist
 }
 
 // New returns a Console that will serve on l, which should come from Listen or
@@ -144,13 +146,13 @@ type pageRequest struct {
 	*http.Request
 	snapshot // set by refreshSnapshot
 
-	warnings []string // from the last dry run or change; set by send
+	last dryRun // the response to the last dry run or change; set by send
 	queueCounts
 }
 
 // loader fetches the data for a page. The request's snapshot has already been
-// set. A loader that fails may return a partial view, of which only Regions is
-// used.
+// set. A loader that fails may return a partial view, of which only Regions and
+// Dialog are used.
 type loader func(*pageRequest) (view, error)
 
 // loadStatusOnly is the loader for requests that only need the status.
@@ -227,10 +229,11 @@ func (c *Console) servePage(load loader) http.HandlerFunc {
 		if err != nil {
 			// Keep the regions, so that live updates go on trying to load the
 			// page. The browser reloads it once an update arrives.
-			regions := v.Regions
-			v = describeError(err)
-			v.Regions = regions
-			code = errorStatus(err)
+			failed := c.describeError(err)
+			if failed.Regions = v.Regions; v.Dialog || request.URL.Query().Get("part") == "dialog" {
+				failed.Template, failed.Dialog = "refusal", true
+			}
+			v, code = failed, errorStatus(err)
 		}
 		r.writePage(w, code, v)
 	}
@@ -270,15 +273,22 @@ func errorStatus(err error) int {
 
 // errorPage is the template data for a page that failed to load.
 type errorPage struct {
-	Title, Text string
-	Unreachable bool
+	Title, Text, Advice string
+	Unreachable         bool
 }
 
-func describeError(err error) view {
-	p := errorPage{Title: "Cannot display this page", Text: err.Error()}
-	if errors.Is(err, api.ErrUnreachable) {
+func (c *Console) describeError(err error) view {
+	p := errorPage{Title: "Cannot display this page", Text: err.Error(), Unreachable: errors.Is(err, api.ErrUnreachable)}
+	switch {
+	case p.Unreachable && c.Open != nil:
 		p.Title = "Cannot reach any member"
-		p.Unreachable = true
+	case p.Unreachable:
+		name := "on this host"
+		if last := c.memberName.Load(); last != nil {
+			name = *last
+		}
+		p.Title = "Member " + name + " is down or not responding, but the others may be fine"
+		p.Advice = "This console only connects to that member. To see the others, run it on one of them, or with --addr."
 	}
 	return view{Template: "error", Title: p.Title, Data: p}
 }

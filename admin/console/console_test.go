@@ -39,12 +39,16 @@ func (f *fakeMember) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f.asked[r.URL.Path]++
 	w.Header().Set(api.HeaderRole, f.role)
 	body, _ := io.ReadAll(r.Body)
-	if r.Method == http.MethodPost && !strings.Contains(string(body), `"dry_run":true`) {
+	isDryRun := strings.Contains(string(body), `"dry_run":true`)
+	if r.Method == http.MethodPost && !isDryRun {
 		f.orders = append(f.orders, r.URL.Path+" "+string(body))
 	}
 	reply, ok := f.replies[r.Method+" "+r.URL.Path]
 	if reply == any(http.ErrAbortHandler) {
-		panic(http.ErrAbortHandler) // closes the connection without a reply
+		if !isDryRun {
+			panic(http.ErrAbortHandler) // closes the connection without a reply
+		}
+		reply = api.Change{Count: 1}
 	}
 	if !ok {
 		w.WriteHeader(http.StatusNotFound)
@@ -239,23 +243,23 @@ func TestPagesShowTheBoundary(t *testing.T) {
 	c := startConsole(t)
 	suspendAll := "/queues/suspend?key=" + api.AllQueues
 	pages := map[string][]string{
-		"/":                              {"Mail flows.", "Is mail accepted?", "Member m3 stopped responding", "partner.test", "connection refused", "1 can fail", "30 deliveries"},
-		"/queues":                        {"DB1", "452 4.2.2 mailbox full", "Suspend…", "Retry now"},
-		"/queues?by=error":               {"452 4.2.2 mailbox full"},
-		"/messages":                      {"&lt;script&gt;alert(1)", "Deferred"},
-		"/messages?q=anna@sender.test":   {"anna<wbr>@sender.test"},
-		"/messages?queue=db/DB1":         {"Showing only queued messages"},
-		"/messages/" + testID.String():   {"Accepted by m1", "to disk on m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min"},
-		"/databases":                     {"copy a active since", "at most 12 deliveries, ", "DB1 was activated on copy a"},
-		"/requests":                      {"Resubmitting mail", "running"},
-		"/requests/8":                    {"Request 8", "Cancel…"},
-		"/keys":                          {"Find a message"},
-		"/queues/suspend?key=db/DB1":     {"Suspend delivery to DB1", "3 messages are currently queued", "mailraft queue suspend db/DB1"},
-		suspendAll:                       {"all destinations", "3 messages are currently queued"},
-		"/databases/DB1/activate?copy=b": {"12 deliveries since", "mailraft database activate DB1 --copy b"},
-		"/members/m2/drain":              {"m2 will stop accepting mail"},
-		"/requests/new":                  {"Enter an address"},
-		"/requests/8/cancel":             {"5 deliveries matched but will not be resubmitted", "3 messages will be deleted"},
+		"/":                                     {"Mail flows.", "Is mail accepted?", "Member m3 stopped responding", "partner.test", "connection refused", "1 can fail", "30 deliveries"},
+		"/queues":                               {"DB1", "452 4.2.2 mailbox full", "Suspend…", "Retry now"},
+		"/queues?by=error":                      {"452 4.2.2 mailbox full"},
+		"/messages":                             {"&lt;script&gt;alert(1)", "Deferred"},
+		"/messages?q=anna@sender.test":          {"anna<wbr>@sender.test"},
+		"/messages?by=destination&group=db/DB1": {"Showing only queued messages"},
+		"/messages/" + testID.String():          {"Accepted by m1", "to disk on m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min"},
+		"/databases":                            {"copy a active since", "at most 12 deliveries, ", "DB1 was activated on copy a"},
+		"/requests":                             {"Resubmitting", "running"},
+		"/requests/8":                           {"Request 8", "Cancel…"},
+		"/keys":                                 {"Find a message"},
+		"/queues/suspend?key=db/DB1":            {"Suspend delivery to DB1", "3 messages are currently queued", "mailraft queue suspend db/DB1"},
+		suspendAll:                              {"all destinations", "3 messages are currently queued"},
+		"/databases/DB1/activate?copy=b":        {"12 deliveries since", "mailraft database activate DB1 --copy b"},
+		"/members/m2/drain":                     {"m2 will stop accepting mail"},
+		"/requests/new":                         {"Enter an address"},
+		"/requests/8/cancel":                    {"3 deliveries already in progress", "3 messages will be deleted"},
 		"/messages/" + testID.String() + "/resend": {"12 deliveries will be resubmitted", "resubmit add " + testID.String()},
 	}
 	for _, path := range slices.Sorted(maps.Keys(pages)) {
@@ -394,7 +398,7 @@ func TestOpenPagesShowThatTheQuorumWasLost(t *testing.T) {
 	for _, x := range []struct{ path, region, want string }{
 		{"/", "stale", "(last contact)"},
 		{"/queues", "outdated", "This page shows the state as of"},
-		{"/messages?queue=db/DB1", "outdated", "This page shows the state as of"},
+		{"/messages?by=destination&group=db/DB1", "outdated", "This page shows the state as of"},
 	} {
 		t.Run(x.region, func(t *testing.T) {
 			t.Parallel()
@@ -446,10 +450,10 @@ func TestCookieAndPagesAreProtectedFromScriptsAndOtherSites(t *testing.T) {
 	}
 }
 
-func TestPageReportsTruncatedMessageList(t *testing.T) {
+func TestLongMessageListHasANextPage(t *testing.T) {
 	c := startConsole(t)
 	c.member.set("GET /v1/messages", api.List[api.Message]{Items: []api.Message{newMessage()}, More: true})
-	if _, text := c.get(c.base + "/messages?queue=db/DB1"); !strings.Contains(text, "Showing only the first 50 queued messages") {
+	if _, text := c.get(c.base + "/messages?by=destination&group=db/DB1"); !strings.Contains(text, "after="+testID.String()) {
 		t.Errorf("the page seems to show all messages:\n%s", text)
 	}
 }
@@ -533,10 +537,10 @@ func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 	}
 }
 
-func TestPageReportsThatNoMemberIsReachable(t *testing.T) {
+func TestPageReportsThatItsMemberIsUnreachable(t *testing.T) {
 	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(filepath.Join(t.TempDir(), "none"))}})
 	code, text := c.get(c.base + "/")
-	if code != http.StatusServiceUnavailable || !strings.Contains(text, "Cannot reach any member") {
+	if code != http.StatusServiceUnavailable || !strings.Contains(text, "the others may be fine") {
 		t.Errorf("without a member: %d %s", code, text)
 	}
 }

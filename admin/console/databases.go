@@ -109,6 +109,9 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 			row.Mark, row.Word = markNone, "Unknown"
 		case c.IsDead():
 			row.Mark, row.Word = markNo, "Down for "+snap.Age(c.Health.Since).Text
+		case snap.Status.Member.CopyErrors[c.Addr] != "":
+			row.Mark, row.Word = markWarn, "Not responding"
+			row.Warnings = append(row.Warnings, snap.Status.Member.CopyErrors[c.Addr])
 		case len(row.Warnings) > 0:
 			row.Mark, row.Word = markWarn, "Responding"
 		default:
@@ -118,7 +121,7 @@ func describeDatabase(snap snapshot, d *api.Database, coverage []api.Coverage) d
 		if coverageIndex >= 0 && !row.Active {
 			for _, missing := range coverage[coverageIndex].Missing {
 				if missing.Copy == c.Name {
-					row.Lane = new(drawLane(snap, &coverage[coverageIndex], missing, d))
+					row.Lane = new(drawLane(&coverage[coverageIndex], missing, d))
 					row.Begin = snap.Minute(missing.Start)
 				}
 			}

@@ -31,6 +31,7 @@
 // planX method) is called twice, and nothing is kept in between. On GET,
 // r.isPreview is true and the action is shown as a confirmation dialog, often
 // with the results of a dry run. On POST, the action is built again and
-// committed. Committing replaces the API request's common fields, including
-// DryRun, so a planner can use the same request for both.
+// committed, unless the state has changed since (dryrun.go). Committing replaces
+// the API request's common fields, including DryRun, so a planner can use the same
+// request for both.
 package console

@@ -153,6 +153,8 @@ func describeDestination(queue mail.QueueKey) (name, kind string) {
 		return name, "mailbox database"
 	case mail.QueueResubmit:
 		return name + ", resubmitted", "resubmissions"
+	case mail.QueueApplication:
+		return name, "application"
 	case mail.QueueRelay:
 		hop := directory.HopOf(queue)
 		if hop == directory.AnyMX {
@@ -187,6 +189,9 @@ func (c *Console) templateFuncs() template.FuncMap {
 		},
 		"commandLine": func(label, host, command string, args ...string) api.Action {
 			return api.Action{Label: label, Host: host, Command: phrase.ShellCommand(command, args...)}
+		},
+		"aliasCommand": func(a api.RequestAlias) api.Action {
+			return api.Action{Label: "To send skipped mail to its owner", Command: api.AliasResubmitCommand(a)}
 		},
 		"address": func(a string) template.HTML { // shows the null sender as <>, and allows a line break before the @
 			return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(cmp.Or(a, "<>")), "@", "<wbr>@"))

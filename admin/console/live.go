@@ -108,7 +108,7 @@ func cacheNotFound(load loader) loader {
 func (r *pageRequest) sendRegions(w http.ResponseWriter, loadPage loader, sent map[string]string) (view, error) {
 	v, err := r.loadWithStatus(loadPage)
 	if err != nil {
-		text, _ := json.Marshal(describeError(err).Title)
+		text, _ := json.Marshal(r.describeError(err).Title)
 		fmt.Fprintf(w, "event: lost\ndata: %s\n\n", text)
 		return view{}, nil
 	}

@@ -115,7 +115,7 @@ func read[T any](r *pageRequest, timeout time.Duration, path string, q url.Value
 
 // send sends a POST request to the first member and decodes the response. It
 // never retries on another member, because the change may already have been
-// applied. It saves the member's warnings in r, so that no dialog can omit them.
+// applied. It saves the response in r.last, so that no dialog can omit its warnings.
 func send[T any](r *pageRequest, path string, body any) (resp T, err error) {
 	timeout := changeTimeout
 	if r.isPreview() {
@@ -129,12 +129,11 @@ func send[T any](r *pageRequest, path string, body any) (resp T, err error) {
 		return resp, err
 	}
 
-	var common struct {
-		Warnings []string `json:"warnings"`
-		Plan     api.Plan `json:"plan"`
+	r.last = dryRun{}
+	err = errors.Join(json.Unmarshal(raw, &resp), json.Unmarshal(raw, &r.last))
+	if r.last.Plan != nil {
+		r.last.Warnings = append(r.last.Warnings, r.last.Plan.Shortcomings()...)
 	}
-	err = errors.Join(json.Unmarshal(raw, &resp), json.Unmarshal(raw, &common))
-	r.warnings = append(common.Warnings, common.Plan.Shortcomings()...)
 	return resp, err
 }
 
@@ -152,6 +151,7 @@ func (r *pageRequest) cachedStatus() (api.Status, error) {
 		if err != nil {
 			return st, err
 		}
+		r.memberName.Store(&st.Member.Name)
 		r.members.addDiscovered(st.Members)
 		if st.Member.Leader == 0 {
 			st = r.findMemberWithLeader(st, q)

@@ -3,9 +3,9 @@ package console
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"net/http"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -25,12 +25,12 @@ type messagesPage struct {
 	snapshot
 	Query         string
 	Day           string // optional date filter, such as 2026-12-18
+	State         string // the chosen resultChoices entry
 	IsLater       bool   // this isn't the first page of results
-	Only          string // queue, sender or other group chosen on the Queues page; empty for a search
+	Only          string // describes the group or request whose messages are listed; empty for a search
 	Results       []resultFilter
 	Messages      []messageLine
 	Older         string    // URL of the next page of results
-	First         string    // if the list for Only was cut off, the N in "the first N messages"; otherwise empty
 	Since         *timeText // how far back the tracking records go
 	Newer, Before *timeText // start and end of the period that the user asked for; nil if open-ended
 	StoppedAt     *timeText // if the search timed out, how far back it got
@@ -56,17 +56,15 @@ type messageLine struct {
 	Others     int    // number of recipients besides the first
 }
 
-// resultChoices lists the delivery result filters and the recipient state that
-// each one selects.
-var resultChoices = []struct {
-	name  string
-	state api.State
-}{
+// resultChoices lists the delivery result filters and the recipient states that
+// each one selects. Every state belongs to one of them.
+var resultChoices = []struct{ name, states string }{
 	{"All", ""},
-	{"Queued", api.StatePending},
-	{"Delivered", api.StateDelivered},
-	{"Failed", api.StateFailed},
-	{"Rejected", api.StateRejected},
+	{"Queued", "pending"},
+	{"Delivered", "delivered,relayed"},
+	{"Failed", "failed,expired,resubmit-failed"},
+	{"Deleted or redirected", "deleted,redirected"},
+	{"Rejected", "rejected"},
 }
 
 // pageSize is the number of messages per page. It's a string because it's used
@@ -74,19 +72,23 @@ var resultChoices = []struct {
 const pageSize = "50"
 
 // loadMessages loads the Messages page. The Queues page groups queued messages
-// in several ways (groupings), such as by sender. If the user followed a link
-// to one group, this page lists its messages. Otherwise it runs a search.
+// in several ways, such as by sender. If the user followed a link to one group, or
+// to a request's failures, this page lists those messages. Otherwise it runs a search.
 func (r *pageRequest) loadMessages() (view, error) {
 	q := r.URL.Query()
 	p := messagesPage{snapshot: r.snapshot, Query: strings.TrimSpace(q.Get("q"))}
 
 	var list []api.Message
 	var err error
-	if i := slices.IndexFunc(groupings, func(g grouping) bool { return q.Has(g.filter) }); i >= 0 {
-		p.Only = q.Get(groupings[i].filter)
-		list, err = r.listQueued(&p, groupings[i])
-	} else {
-		p.Day, p.IsLater = q.Get("day"), q.Has("before")
+	switch {
+	case q.Has("by"):
+		p.Only = "queued messages for " + q.Get("group")
+		list, err = r.listMessages(&p, url.Values{"state": {string(api.StateActive)}, "by": q["by"], "group": q["group"]})
+	case q.Has("request"):
+		p.Only = "the failures of request " + q.Get("request")
+		list, err = r.listMessages(&p, url.Values{"state": {"failed,expired,resubmit-failed,deleted"}, "request": q["request"]})
+	default:
+		p.Day, p.State, p.IsLater = q.Get("day"), q.Get("state"), q.Has("before")
 		list, err = r.searchMessages(&p)
 		var problem *api.Problem
 		if errors.As(err, &problem) && problem.Status < http.StatusInternalServerError {
@@ -101,62 +103,66 @@ func (r *pageRequest) loadMessages() (view, error) {
 	return view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}, err
 }
 
-// listQueued returns the first page of queued messages whose g.filter, such as
-// "sender", matches p.Only. It sets p.First if there are more.
-func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
-	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
-	if g.By == api.ByError {
-		q.Set("error_match", causePattern(p.Only))
-	} else {
-		q.Set(g.filter, p.Only)
+// listMessages returns a page of the messages that match q, oldest first, and sets the
+// link to the next.
+func (r *pageRequest) listMessages(p *messagesPage, q url.Values) ([]api.Message, error) {
+	// Release 0.9.0 would ignore the group, and list other mail.
+	self := r.Status.Member
+	isOld := func(m api.MemberInfo) bool { return m.ID == self.ID && m.Progress != nil && m.Progress.Format == 1 }
+	if slices.ContainsFunc(r.Status.Members, isOld) {
+		return nil, api.Conflictf("%s runs version %s; upgrade it to see this list, or use the search", self.Name, self.Version)
 	}
-	queued, err := read[api.List[api.Message]](r, searchTimeout, "/v1/messages", q)
-	if queued.More {
-		p.First = pageSize
-	}
-	return queued.Items, err
-}
 
-// causePattern returns a regular expression for the replies in a group. The
-// group's name has their variable parts replaced by an ellipsis, or dropped.
-func causePattern(name string) string {
-	return strings.NewReplacer("…", ".*", " ", ".+").Replace(regexp.QuoteMeta(name))
+	pageQuery := r.URL.Query()
+	q.Set("limit", pageSize)
+	q.Set("detail", "true")
+	setNonEmpty(q, "after_id", pageQuery.Get("after"))
+
+	list, err := read[api.List[api.Message]](r, searchTimeout, "/v1/messages", q)
+	if list.More && len(list.Items) > 0 {
+		pageQuery.Set("after", list.Items[len(list.Items)-1].ID.String())
+		p.Older = "/messages?" + pageQuery.Encode()
+	}
+	return list.Items, err
 }
 
 // searchMessages searches every member's tracking records. It also fills in p's
 // filter links, paging link and information about the search's coverage.
 func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	pageQuery := r.URL.Query()
-	state := pageQuery.Get("state")
 	for _, result := range resultChoices {
 		link := url.Values{}
 		setNonEmpty(link, "q", p.Query)
 		setNonEmpty(link, "day", p.Day)
-		setNonEmpty(link, "state", string(result.state))
+		setNonEmpty(link, "state", result.states)
 		p.Results = append(p.Results, resultFilter{
 			Name:    result.name,
 			Link:    "/messages?" + link.Encode(),
-			Current: string(result.state) == state,
+			Current: result.states == p.State,
 		})
 	}
 
-	q := api.ParseSearch(p.Query, p.Now.Std().In(p.zone))
-	if err := selectDay(q, p.Day, p.zone); err != nil {
+	filters := url.Values{"limit": {pageSize}}
+	if err := selectDay(filters, p.Day, p.zone); err != nil {
 		return nil, err
 	}
-	q.Set("limit", pageSize)
-	setNonEmpty(q, "state", state)
+	setNonEmpty(filters, "state", p.State)
 	// "before" is the paging cursor, a queue ID from the previous page's
 	// found.Next. It's unrelated to p.Before, which is the end of the period
 	// being searched.
-	setNonEmpty(q, "before", pageQuery.Get("before"))
+	setNonEmpty(filters, "before", pageQuery.Get("before"))
 
-	found, err := read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
+	now := p.Now.Std().In(p.zone)
+	found, err := api.Search(p.Query, filters, now, func(q url.Values) (api.Tracked, error) {
+		return read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
+	})
 	if err != nil {
 		return nil, err
 	}
 
-	start, end, _ := api.ParsePeriod(q, p.Now) // already validated by the member
+	q := api.ParseSearch(p.Query, now)
+	maps.Copy(q, filters)
+	start, end, _ := api.ParsePeriod(q, p.Now) // an invalid period isn't shown
 	p.Newer, p.Before = p.Minute(start), p.Minute(end)
 	p.Gaps = found.DescribeGaps()
 	p.Since = p.Minute(found.Since)
@@ -209,6 +215,8 @@ func describeMessage(snap snapshot, m *api.Message) messageLine {
 	// An unfinished message is labeled with its own state, and a finished one
 	// with the worst result among its recipients.
 	switch active, isActive := activeStates[m.State]; {
+	case m.Suspension != "" && (m.State == api.StateReady || m.State == api.StateDeferred):
+		l.Mark, l.Word = markWarn, "Suspended"
 	case isActive:
 		l.Mark, l.Word = active.mark, active.word
 	case hasRecipient(m, api.StateRejected):
@@ -230,6 +238,10 @@ func describeMessage(snap snapshot, m *api.Message) messageLine {
 	case hasRecipient(m, api.StateResubmitFailed),
 		hasResubmit(m, api.StateResubmitFailed, api.StateFailed, api.StateExpired, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Not redelivered"
+	case m.Detail != nil && slices.ContainsFunc(m.Detail.Recipients, func(r api.Recipient) bool { return r.Duplicate }):
+		l.Mark, l.Word = markOK, "Delivered; a resubmission found it in the mailbox"
+	case hasRecipient(m, api.StateRelayed) && m.Request != "", hasResubmit(m, api.StateRelayed):
+		l.Mark, l.Word = markAgain, "Relayed, resubmitted"
 	case m.Request != "", hasResubmit(m, api.StateDelivered):
 		l.Mark, l.Word = markAgain, "Delivered, resubmitted"
 	case hasRecipient(m, api.StateRelayed):
@@ -280,8 +292,16 @@ type messagePage struct {
 // CanRetry reports whether retrying the message would have any effect. It
 // wouldn't for a suspended or poison message, for example.
 func (p *messagePage) CanRetry() bool {
-	return p.State == api.StateReady || p.State == api.StateDeferred
+	return (p.State == api.StateReady || p.State == api.StateDeferred) && p.Suspension == ""
 }
+
+// CanResume reports whether the message itself is suspended, rather than its queue.
+func (p *messagePage) CanResume() bool {
+	return p.State == api.StateSuspended || p.State == api.StatePoison
+}
+
+// WasRelayed reports whether a next hop has accepted the message for some recipient.
+func (p *messagePage) WasRelayed() bool { return hasRecipient(&p.Message, api.StateRelayed) }
 
 type recipientLine struct {
 	api.Recipient
@@ -304,7 +324,7 @@ func (r *pageRequest) loadMessage() (view, error) {
 		Page:     "messages",
 		Title:    "Message " + r.PathValue("id"),
 		Template: "message",
-		Regions:  []string{"message-state", "life"},
+		Regions:  []string{"message-state", "life", "message-facts"},
 		Interval: 2 * time.Second,
 	}
 

@@ -57,18 +57,6 @@ func TestTimelineNamesTheMessageAPieceWasSplitFrom(t *testing.T) {
 	}
 }
 
-func TestReplyGroupMatchesItsReplies(t *testing.T) {
-	for name, reply := range map[string]string{
-		"452 4.2.2 <…> Quota exceeded (mailbox)":   "452 4.2.2 <bob@example.test>  Quota exceeded (mailbox)",
-		"421 4.4.2 read tcp 192.0.2.1:25: timeout": "421 4.4.2 read tcp 10.0.0.1:53422->192.0.2.1:25: timeout",
-	} {
-		re, err := api.CompilePattern(causePattern(name))
-		if err != nil || !re.MatchString(reply) || re.MatchString("452 4.2.2 <bob@example.test> Locked") {
-			t.Errorf("%q: got pattern %v, %v", name, re, err)
-		}
-	}
-}
-
 func TestSearchResultShowsTheWorstMatchingRecipient(t *testing.T) {
 	c := startConsole(t)
 	m := newMessage()

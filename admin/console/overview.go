@@ -343,6 +343,7 @@ type eventLine struct {
 	Mark, Icon   string // Icon is used if Mark is empty
 	Text, Detail string
 	Time         *timeText
+	Kind         api.BoundaryEventKind
 }
 
 // eventMarks maps kinds of events to marks. Administrative changes use
@@ -377,16 +378,17 @@ func describeEvent(snap snapshot, e *api.BoundaryEvent) eventLine {
 		Text:   e.Text,
 		Detail: joinTexts(e.Reason, e.Detail, phrase.Prefix("by ", e.By)),
 		Time:   snap.Minute(e.Time),
+		Kind:   e.Kind,
 	}
 }
 
 const maxChartFailures = 4
 
-// recentFailures returns the latest member and copy failures since start,
+// recentFailures returns the latest failures and outages since start,
 // oldest first. events must be sorted newest first.
 func recentFailures(snap snapshot, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
 	for _, e := range events {
-		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown
+		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown || e.Kind == api.EventOutage
 		if isFailure && e.Time >= start && len(list) < maxChartFailures {
 			list = append(list, describeEvent(snap, &e))
 		}

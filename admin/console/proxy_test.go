@@ -120,7 +120,7 @@ func TestOtherSitesCanOnlyLinkToTheConsole(t *testing.T) {
 // than the value shown in the preview.
 func TestDropdownIncludesValueFromURL(t *testing.T) {
 	c, _ := startBehindProxy(t)
-	if _, page := c.get(c.base + "/requests/new?start=3d"); !strings.Contains(page, `<option value="3d" selected>`) {
+	if _, page := c.get(c.base + "/requests/new?allow_duplicates=1"); !strings.Contains(page, `<option value="1" selected>`) {
 		t.Errorf("drop-down list is missing the value:\n%s", page)
 	}
 }

@@ -3,7 +3,6 @@ package console
 import (
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -17,21 +16,27 @@ import (
 
 // grouping is one of the ways to group queued messages.
 type grouping struct {
-	By     api.Grouping
-	Name   string
-	filter string // query parameter that selects a group on the Messages page
+	By   api.Grouping
+	Name string
 }
 
 var groupings = []grouping{
-	{By: api.ByDestination, Name: "Destination", filter: "queue"},
-	{By: api.ByError, Name: "Reply", filter: "reason"},
-	{By: api.ByDomain, Name: "Domain", filter: "recipient"},
-	{By: api.BySender, Name: "Sender", filter: "sender"},
-	{By: api.ByMember, Name: "Member", filter: "member"},
+	{By: api.ByDestination, Name: "Destination"},
+	{By: api.ByApplication, Name: "Application"},
+	{By: api.ByError, Name: "Reply"},
+	{By: api.ByDomain, Name: "Domain"},
+	{By: api.BySender, Name: "Sender"},
+	{By: api.ByMember, Name: "Member"},
+}
+
+// groupLink returns the URL that lists the messages counted in a group.
+func groupLink(by api.Grouping, name string) string {
+	return "/messages?" + url.Values{"by": {string(by)}, "group": {name}}.Encode()
 }
 
 type queuesPage struct {
 	snapshot
+	Total     api.QueueTotals
 	Groupings []grouping
 	Grouping  grouping    // currently selected
 	Queues    []queueLine // set when grouping by destination
@@ -72,6 +77,7 @@ type groupLine struct {
 	OldestAge *timeText
 	Share     float64 // size as a fraction of the largest group's
 	Link      string  // URL of the group's message list
+	Suspend   string  // for an application, the action's URL
 }
 
 // queuesInterval is the time between updates of the Queues page.
@@ -81,6 +87,7 @@ const queuesInterval = 5 * time.Second
 // read every queued message to build it, so updates reuse it for a while. Loading
 // the page always gets a new one.
 type queueCounts struct {
+	totals     cache[api.Status]
 	queues     cache[api.List[api.Queue]]
 	groups     cache[api.List[api.QueueGroup]]
 	seenEvents []api.BoundaryEvent // the cluster's latest events at the previous update
@@ -114,18 +121,24 @@ func (r *pageRequest) loadQueues() (view, error) {
 		Data:     &p,
 	}
 
+	ttl := r.queueTTL()
+	st, err := r.totals.read(r, ttl, "/v1/status", nil) // r.Status has older totals
+	if p.Total = st.Queue; err != nil {
+		return v, err
+	}
+
 	by := r.URL.Query().Get("by")
 	// The default grouping, at index 0, uses a different endpoint and is handled below.
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
-		list, err := r.groups.get(r.queueTTL(), func() (api.List[api.QueueGroup], error) {
+		list, err := r.groups.get(ttl, func() (api.List[api.QueueGroup], error) {
 			return read[api.List[api.QueueGroup]](r, searchTimeout, "/v1/queues/summary", url.Values{"by": {by}})
 		})
 		p.Groups = describeGroups(r.snapshot, p.Grouping, list.Items)
 		return v, err
 	}
 
-	list, err := r.queues.get(r.queueTTL(), func() (api.List[api.Queue], error) {
+	list, err := r.queues.get(ttl, func() (api.List[api.Queue], error) {
 		return read[api.List[api.Queue]](r, searchTimeout, "/v1/queues", nil)
 	})
 	p.Queues = describeQueues(r.snapshot, list.Items)
@@ -151,15 +164,16 @@ func describeQueues(snap snapshot, queues []api.Queue) (list []queueLine) {
 		queue := mail.QueueKey(q.Name)
 		l.Title, l.Kind = describeDestination(queue)
 		name := url.QueryEscape(q.Name)
-		l.Link = "/messages?queue=" + name
+		l.Link = groupLink(api.ByDestination, q.Name)
 		l.Retry = "/queues/retry?key=" + name
 		l.Suspend = "/queues/suspend?key=" + name
 		l.Resume = "/queues/resume?key=" + name
-		// The API lists this pseudo-queue while all delivery is suspended.
-		if q.Name == api.AllQueues {
-			l.Title = "All queues"
-			l.Kind = ""
-			l.Link = "/messages?state=pending"
+		// The API lists these pseudo-queues while they're suspended.
+		switch {
+		case q.Name == api.AllQueues:
+			l.Title, l.Kind, l.Link = "All queues", "", "/messages?state=pending"
+		case queue.Kind() == mail.QueueApplication:
+			l.Title, l.Link = "Application "+l.Title, groupLink(api.ByApplication, queue.Name())
 		}
 
 		// Check whether the responding member is unable to deliver to this
@@ -205,6 +219,8 @@ func describeNextAttempt(snap snapshot, l *queueLine) string {
 		return "when resumed"
 	case l.Switchover != 0:
 		return "after the switchover"
+	case l.NextAttempt == 0: // all its messages, or their applications, are suspended
+		return "when resumed"
 	case l.isDown():
 		return "as soon as it responds"
 	case l.NextAttempt > snap.Now:
@@ -222,25 +238,16 @@ func describeGroups(snap snapshot, g grouping, groups []api.QueueGroup) (list []
 	}
 
 	for _, group := range groups {
-		value := group.Name
-		switch {
-		case g.By == api.ByDomain:
-			value = "@" + strings.TrimPrefix(value, "@")
-		case g.By == api.BySender && value == "":
-			value = "<>" // null sender, used by bounces
-		}
-
-		link := "/messages?" + g.filter + "=" + url.QueryEscape(value)
-		if g.By == api.ByError && group.LastError == "" { // no filter selects mail without a reply
-			link = "/messages?state=pending"
-		}
-
-		list = append(list, groupLine{
+		line := groupLine{
 			QueueGroup: group,
 			OldestAge:  snap.Age(group.Oldest),
 			Share:      float64(group.Messages) / float64(most),
-			Link:       link,
-		})
+			Link:       groupLink(g.By, group.Name),
+		}
+		if g.By == api.ByApplication && group.Name != api.NoGroup {
+			line.Suspend = "/queues/suspend?key=" + url.QueryEscape(string(mail.QueueApplication.Key(group.Name)))
+		}
+		list = append(list, line)
 	}
 	return list
 }

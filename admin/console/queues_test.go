@@ -12,7 +12,7 @@ func TestQueueShowsAWiderSuspension(t *testing.T) {
 	snap := snapshot{clock: newClock(now), Status: new(newStatus())}
 	for suspended, want := range map[string]string{api.AllQueues: "when resumed", "db/DB1": "when resumed", "db/DB2": "now"} {
 		line := describeQueues(snap, []api.Queue{
-			{Name: "resubmit/DB1", Messages: 5, Recipients: 5},
+			{Name: "resubmit/DB1", Messages: 5, Recipients: 5, NextAttempt: now},
 			{Name: suspended, Suspended: true},
 		})[0]
 		if line.Next != want || (line.Mark == markWarn) == (want == "now") {
@@ -43,7 +43,7 @@ func TestQueueShowsDelaysOnOtherMembers(t *testing.T) {
 		{"relay/mx:stuck.test", time.Hour, markWarn, "now"},
 		{"resubmit/DB1", time.Hour, markAgain, "now"},
 	} {
-		group := api.QueueGroup{Name: tt.queue, Messages: 5, Recipients: 5, Deferred: 1, Oldest: now.Add(-tt.age)}
+		group := api.QueueGroup{Name: tt.queue, Messages: 5, Recipients: 5, Deferred: 1, NextAttempt: now, Oldest: now.Add(-tt.age)}
 		line := describeQueues(snap, []api.Queue{{QueueGroup: group}})[0]
 		if line.Mark != tt.mark || line.Next != tt.next {
 			t.Errorf("%s: got mark %q and next attempt %q, want %q and %q", tt.queue, line.Mark, line.Next, tt.mark, tt.next)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	"mailraft/admin/api"
@@ -17,12 +16,12 @@ import (
 type requestLine struct {
 	api.Request
 	Mark        string    // status icon, such as markOK
-	Target      string    // database, recipients or other filter that selects the mail
+	Target      string    // the filter that selects the mail
 	From, Until *timeText // time range of the original deliveries
 	// Asked is when the request was created.
-	Asked                     *timeText
-	LeftText                  string  // estimated time remaining; empty if unknown
-	SentShare, DeliveredShare float64 // progress bar fractions, from 0 to 1
+	Asked        *timeText
+	LeftText     string   // estimated time remaining; empty if unknown
+	Shortcomings []string // what was skipped, is missing or has to wait
 }
 
 // requestMarks maps request states to icons. The other states, such as
@@ -34,30 +33,26 @@ var requestMarks = map[api.RequestState]string{
 	api.RequestFailed:    markNo,
 }
 
-// describeRequest formats r for display. Every request has at least one filter,
-// so if none of the usual ones is set, it must select the mail that an earlier
-// failover failed to restore.
-func describeRequest(snap snapshot, r *api.Request) requestLine {
-	// Either count can be the larger one. Matched includes deliveries that were
-	// skipped, and Sent includes every recipient that a group expanded to.
-	total := float64(max(r.Matched, r.Sent, 1))
+// describeRequest formats r for display. Its counts include those of its shadow requests,
+// which may do most of the work after a member has failed.
+func describeRequest(snap snapshot, r api.Request, shadows []api.Request) requestLine {
 	l := requestLine{
-		Request:        *r,
-		Mark:           cmp.Or(requestMarks[r.State], markWarn),
-		Target:         cmp.Or(r.Database, strings.Join(r.Recipients, ", "), r.MessageID, r.Sender, r.DescribeIDs(), "unrestored mail"),
-		From:           snap.Minute(r.Start),
-		Until:          snap.Minute(r.End),
-		Asked:          snap.Minute(r.Created),
-		SentShare:      float64(r.Sent) / total,
-		DeliveredShare: float64(r.Delivered) / total,
+		Request:      r,
+		Mark:         cmp.Or(requestMarks[r.State], markWarn),
+		Target:       r.Summary() + phrase.Prefix(", redirected to ", r.ResubmitTo),
+		From:         snap.Minute(r.Start),
+		Until:        snap.Minute(r.End),
+		Asked:        snap.Minute(r.Created),
+		Shortcomings: api.Shortcomings(r, shadows),
 	}
+	for _, shadow := range shadows {
+		l.RequestTotal.Add(&shadow)
+		l.Skipped, l.ServedBy = slices.Concat(l.Skipped, shadow.Skipped), slices.Concat(l.ServedBy, shadow.ServedBy)
+	}
+
 	if r.NoMatch {
 		l.Mark = markWarn
 	}
-	if r.Relayed {
-		l.Target = r.RelayFilter.Describe()
-	}
-	l.Target += phrase.Prefix(", redirected to ", r.ResubmitTo)
 	if r.RemainingTime > 0 {
 		l.LeftText = formatAbout(r.RemainingTime)
 	}
@@ -76,20 +71,10 @@ func describeRequests(snap snapshot, requests []api.Request) (lines []requestLin
 
 	for _, r := range requests {
 		if r.Parent == "" {
-			lines = append(lines, describeRequest(snap, includeShadows(r, shadows[r.ID])))
+			lines = append(lines, describeRequest(snap, r, shadows[r.ID]))
 		}
 	}
 	return lines
-}
-
-// includeShadows returns a copy of r with the counts of its shadow requests
-// added. After a member has failed, they may do most of the work.
-func includeShadows(r api.Request, shadows []api.Request) *api.Request {
-	for _, shadow := range shadows {
-		r.RequestTotal.Add(&shadow)
-		r.Skipped = slices.Concat(r.Skipped, shadow.Skipped)
-	}
-	return &r
 }
 
 // describeOpenRequests formats the top-level requests in the status. That omits
@@ -105,7 +90,7 @@ func (r *pageRequest) describeOpenRequests() (lines []requestLine, err error) {
 				return nil, err
 			}
 		}
-		lines = append(lines, describeRequest(r.snapshot, includeShadows(doc.Request, doc.Shadows)))
+		lines = append(lines, describeRequest(r.snapshot, doc.Request, doc.Shadows))
 	}
 	return lines, nil
 }
@@ -150,8 +135,9 @@ type requestPage struct {
 
 func (r *pageRequest) loadRequest() (view, error) {
 	id := r.PathValue("id")
-	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
+	v := view{Page: "requests", Title: "Request " + id, Template: "request"}
+	v.Regions = []string{"request-state", "progress-now", "request-facts"}
 	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
-	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, includeShadows(doc.Request, doc.Shadows))}
+	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, doc.Request, doc.Shadows)}
 	return v, err
 }

@@ -43,7 +43,7 @@ func TestRequestThatMatchedNothingIsNotShownAsSuccess(t *testing.T) {
 	st := newStatus()
 	for noMatch, want := range map[bool]string{false: markOK, true: markWarn} {
 		request := api.Request{ID: "8", State: api.RequestCompleted, Ended: now, NoMatch: noMatch}
-		if got := describeRequest(snapshot{clock: newClock(now), Status: &st}, &request).Mark; got != want {
+		if got := describeRequest(snapshot{clock: newClock(now), Status: &st}, request, nil).Mark; got != want {
 			t.Errorf("NoMatch %t: got mark %q, want %q", noMatch, got, want)
 		}
 	}

@@ -98,31 +98,32 @@ func (r *pageRequest) planSetting() (*action, error) {
 	req := api.ParameterRequest{
 		DryRun:  true,
 		Set:     map[string]string{p.Name: value},
-		Confirm: r.PostFormValue("confirm"),
+		Confirm: r.confirmation(),
 	}
+	a := &action{
+		Title:   "Change " + p.Name,
+		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
+		Fields:  []field{newValueField(p, value)},
+		Button:  "Save",
+		Example: "ticket 1234",
+		Command: phrase.ShellCommand("mailraft config set", p.Name+"="+value),
+		back:    "/settings",
+
+		skipDryRun: true,
+	}
+
 	planned, err := send[api.Change](r, "/v1/parameters", req)
 	if err != nil {
-		return nil, err
+		return a, err
 	}
 
 	// The parameter has an item even if its value is unchanged, in which case
 	// planned.Count is zero.
 	change := planned.Items[0]
 	newValue := cmp.Or(change.To, "none")
-	a := &action{
-		Title:   "Change " + p.Name,
-		Text:    strings.ToUpper(p.Doc[:1]) + p.Doc[1:] + ".",
-		Fields:  []field{newValueField(p, value)},
-		Steps:   []string{"The value is already " + newValue + ", so nothing will change."},
-		Button:  "Save",
-		Example: "ticket 1234",
-		Command: phrase.ShellCommand("mailraft config set", p.Name+"="+change.To),
-		Danger:  planned.NeedsConfirmation,
-		back:    "/settings",
-
-		skipDryRun: true,
-	}
-
+	a.Command = phrase.ShellCommand("mailraft config set", p.Name+"="+change.To)
+	a.Danger = planned.NeedsConfirmation
+	a.Steps = []string{"The value is already " + newValue + ", so nothing will change."}
 	if planned.Count > 0 {
 		a.Steps = []string{fmt.Sprintf("The value will change from %s to %s on all members immediately.",
 			cmp.Or(change.From, "none"), newValue)}
@@ -131,19 +132,11 @@ func (r *pageRequest) planSetting() (*action, error) {
 		a.Steps = append(a.Steps, r.describeHoldTime(change)...)
 	}
 
-	// The new value would delete or bounce mail at once, so the user must
-	// confirm it by typing the cluster's name. The submitted form supplies it
-	// as req.Confirm.
-	if planned.NeedsConfirmation {
-		a.Confirm = r.Status.Boundary.Name
-		a.Command = phrase.ShellCommand(a.Command, "--confirm", a.Confirm)
+	if planned.NeedsConfirmation { // the new value would delete or bounce mail at once
+		r.requireConfirmation(a)
 	}
 
 	a.commit = func(common api.ChangeRequest) (string, error) {
-		// The member checks this too, but its error refers to the --confirm flag.
-		if planned.NeedsConfirmation && !strings.EqualFold(req.Confirm, a.Confirm) {
-			return "", api.Conflictf("no changes made: to accept the loss, type %s", a.Confirm)
-		}
 		req.ChangeRequest = common
 		_, err := send[api.Change](r, "/v1/parameters", req)
 		return p.Name + " is now " + newValue + ".", err

@@ -23,9 +23,9 @@ type timelineRow struct {
 	Later       bool   // the row describes something that hasn't happened yet
 }
 
-// buildTimeline returns the rows for msg: its events, then any rejections, then
-// what will happen next. isStored is false if the message itself is gone and
-// the cluster only has its tracking record.
+// buildTimeline returns the rows for msg: its events, any rejections and
+// resubmissions, and what will happen next. isStored is false if the message itself
+// is gone and the cluster only has its tracking record.
 func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (rows []timelineRow) {
 	deferrals := map[string]int{}
 	for _, e := range msg.Detail.Events {
@@ -48,6 +48,10 @@ func buildTimeline(snap snapshot, msg *api.Message, isStored bool) (rows []timel
 				Reply: r.Reply.String(),
 			})
 		}
+	}
+
+	for _, id := range msg.Detail.Resubmitted {
+		rows = append(rows, timelineRow{Time: snap.At(id.Time()), Mark: markAgain, Title: "Resubmitted as " + id.String()})
 	}
 
 	return append(rows, futureRows(snap, msg, isStored)...)
@@ -131,6 +135,8 @@ func futureRows(s snapshot, msg *api.Message, isStored bool) []timelineRow {
 		return []timelineRow{
 			{Mark: markNone, Later: true, Time: s.Minute(msg.Detail.Expires), Title: "Will leave the Safety Net", Text: text},
 		}
+	case msg.Suspension != "":
+		return []timelineRow{{Mark: markWarn, Later: true, Title: "Waits until it is resumed", Text: msg.Suspension}}
 	case msg.NextAttempt > s.Now:
 		return []timelineRow{
 			{Mark: markNone, Later: true, Time: s.At(msg.NextAttempt), Title: "Next attempt in " + formatSpan(msg.NextAttempt.Sub(s.Now))},

@@ -116,7 +116,7 @@ func objectKeys(doc api.Document) map[api.ObjectName]bool {
 func changesParameter(v *tables.View, name, value string) bool {
 	x, ok := params.Lookup(name)
 	next := v.Params()
-	return !ok || x.Set(&next, cmp.Or(value, x.Default)) != nil || x.Text(next) != x.Text(v.Params())
+	return !ok || x.Set(&next, cmp.Or(x.Normalize(value), x.Default)) != nil || x.Text(next) != x.Text(v.Params())
 }
 
 // importParameters plans to set the parameters that differ from the document,

@@ -86,7 +86,15 @@ func countFinishedBefore(v *tables.View, end mail.Time) int {
 	ids := map[mail.ID]bool{}
 	for id := range v.FinishedBetween(0, end) {
 		if ids[id] = true; len(ids) == maxLossCount {
-			break
+			return maxLossCount
+		}
+	}
+
+	// A resubmission isn't another message.
+	for origin, id := range v.AllResubmissions() {
+		if ids[id] {
+			delete(ids, id)
+			ids[origin] = true
 		}
 	}
 	return len(ids)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"mailraft/admin/api"
 	"mailraft/admin/planning"
@@ -11,6 +12,7 @@ import (
 	"mailraft/fsm/params"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -39,12 +41,13 @@ func LookupParameter(name string) (params.Parameter, error) {
 // requires opts.Confirm. The result reports whether it shortens the hold time.
 func planValues(p *planning.Plan, c Cluster, set map[string]string, opts Options) (shortensHoldTime bool, err error) {
 	old := c.View.Params()
-	next := old
+	next, set := old, maps.Clone(set)
 	for _, name := range slices.Sorted(maps.Keys(set)) {
 		d, err := LookupParameter(name)
 		if err != nil {
 			return false, err
 		}
+		set[name] = d.Normalize(set[name])
 		if err := d.Set(&next, cmp.Or(set[name], d.Default)); err != nil {
 			return false, api.Invalidf("%v", err)
 		}
@@ -94,14 +97,32 @@ func warnNoShadow(p *planning.Plan, current *tables.Settings, next params.Params
 	}
 }
 
-// warnRisks warns if next weakens mail protection. That's the case if it
-// disables shadow redundancy, or if the hold time is too short for one of a
-// database's copies, so that a failover could need mail that the Safety Net has
-// already deleted.
+// Lowering a parameter below these values is probably a mistake.
+const (
+	shortExpiration = time.Hour
+	smallMessage    = 1 << 20
+)
+
+// warnRisks warns if next weakens mail protection. That's the case if it relaxes
+// shadow redundancy, bounces or rejects ordinary mail, or if the hold time is too
+// short for one of a database's copies, so that a failover could need mail that the
+// Safety Net has already deleted.
 func warnRisks(p *planning.Plan, v *tables.View, next params.Params) {
 	if !next.ShadowRedundancyEnabled {
 		p.Warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted once a single member has stored it")
 	}
+
+	old := v.Params()
+	if old.RequiresShadow() && next.ShadowRedundancyEnabled && !next.RejectMessageOnShadowFailure {
+		p.Warn("if the other members can't store a message, it will be accepted on one disk, and lost if that disk fails")
+	}
+	if timeout := next.MessageExpirationTimeout; timeout < min(old.MessageExpirationTimeout, shortExpiration) {
+		p.Warnf("mail will bounce if its destination is unavailable for %s", mail.FormatDuration(timeout))
+	}
+	if size := next.MessageSizeMax; size < min(old.MessageSizeMax, smallMessage) {
+		p.Warnf("messages over %s will be rejected, including most that have an attachment", mail.FormatSize(size))
+	}
+
 	for d := range v.Databases() {
 		p.Warn(safetynet.HoldWarnings(next, d.Name, d.Copies...)...)
 	}

@@ -453,6 +453,16 @@ func (e *evaluator) reportVotersDown() {
 		headline += e.describeStandIns()
 	}
 
+	for _, m := range e.Members {
+		if (m.State == api.MemberDrained || m.State == api.MemberDraining) && m.Role != api.RoleNonVoter {
+			headline += fmt.Sprintf(" %s is %s, but still votes", m.Name, m.State)
+			if b.Tolerance == 0 {
+				headline += ", so keep it running"
+			}
+			headline += "."
+		}
+	}
+
 	p := problem{
 		key:        "voters are down",
 		extent:     len(down),

@@ -8,6 +8,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
 	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
 )
 
 // Members describes all members, sorted by name. It combines the replicated
@@ -31,7 +32,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	b, _ := v.Boundary()
 	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // the state's clock stops when there's no leader, so add the state's age
 	list := []api.MemberInfo{}
-	gaps := gapsBySuccessor(v)
+	gaps, drainChanges := gapsBySuccessor(v), lastDrainChanges(v)
 
 	for m := range v.Members() {
 		// unreachableFor is the time since m was last heard from, or zero if
@@ -70,9 +71,15 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Gap:               gaps[m.ID],
 		}
 
-		// m.Since is when m.Up last changed, which lags behind an outage.
+		// m.Since is when m.Up last changed. That lags behind an outage, and misses
+		// drains, quick restarts and outages without a quorum.
 		if unreachableFor != 0 {
 			info.Since = now.Add(-unreachableFor.Std())
+		} else if m.Up {
+			info.Since = max(m.Since, m.DrainedAt, drainChanges[m.Name])
+			if uptime := reports.ByMember[m.ID].Uptime; uptime > 0 {
+				info.Since = max(info.Since, now.Add(-uptime.Std()))
+			}
 		}
 		switch {
 		case m.ID == self.Leader:
@@ -110,6 +117,24 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 
 	slices.SortFunc(list, func(a, b api.MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return list
+}
+
+// lastDrainChanges returns when each member was last told to drain or to return to
+// service, by name, if that's among the recent events.
+func lastDrainChanges(v *tables.View) map[string]mail.Time {
+	const maxRows = 200
+	times, rows := map[string]mail.Time{}, 0
+	for row := range v.BoundaryEvents(0) {
+		if rows++; rows > maxRows {
+			break
+		}
+		for _, e := range row.Events {
+			if e.Object == ops.Member && (e.Action == ops.Drain || e.Action == ops.Undrain) {
+				times[e.Name] = max(times[e.Name], row.At)
+			}
+		}
+	}
+	return times
 }
 
 // gapsBySuccessor returns the gaps that lost disks have left in the Safety Net,

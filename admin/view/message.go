@@ -1,7 +1,9 @@
 package view
 
 import (
+	"cmp"
 	"fmt"
+	"strings"
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
@@ -56,7 +58,7 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 // Message returns a summary of m. It leaves the Detail field nil. Reason is the
 // reply for the last recipient in the list that has one and wasn't delivered or
 // relayed, unless m is poison or quarantined.
-func Message(m *tables.Message, n Names, now mail.Time) api.Message {
+func Message(v *tables.View, m *tables.Message, n Names, now mail.Time) api.Message {
 	doc := api.Message{
 		ID:              m.ID,
 		State:           StateOf(m, now),
@@ -82,12 +84,11 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		if i == 0 {
 			doc.FirstRecipient = r.Address
 		}
-		if r.State == tables.Pending {
-			if doc.NextAttempt == 0 || r.NextAttempt < doc.NextAttempt {
-				doc.NextAttempt = r.NextAttempt
-			}
-		} else {
+		if r.State != tables.Pending {
 			doc.RecipientsDone++
+		}
+		if next := NextAttempt(v, m, r); next != 0 && (doc.NextAttempt == 0 || next < doc.NextAttempt) {
+			doc.NextAttempt = next
 		}
 		if r.State == tables.Failed || r.State == tables.Expired || r.State == tables.ResubmitFailed {
 			doc.RecipientsFailed++
@@ -95,6 +96,9 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		if r.Reply != nil && r.State != tables.Delivered && r.State != tables.Relayed {
 			doc.LastError = r.Reply.String()
 		}
+	}
+	if doc.NextAttempt == 0 {
+		doc.Suspension = describeSuspension(v, m)
 	}
 
 	switch {
@@ -104,6 +108,33 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 		doc.LastError = "quarantine: " + m.Suspension.Text
 	}
 	return doc
+}
+
+// NextAttempt returns when m's recipient r is due, or zero if it's finished or suspended.
+func NextAttempt(v *tables.View, m *tables.Message, r *tables.Recipient) mail.Time {
+	if r.State != tables.Pending || m.Suspension != nil || v.Settings().Holds(m.LaneIn(r.Destination())) {
+		return 0
+	}
+	return r.NextAttempt
+}
+
+// describeSuspension says how an administrator has suspended one of m's pending
+// recipients, or returns "" if they haven't.
+func describeSuspension(v *tables.View, m *tables.Message) string {
+	if m.IsSuspended(tables.ByOperator) {
+		return strings.TrimSuffix("the message is suspended: "+m.Suspension.Text, ": ")
+	}
+
+	for r := range m.PendingRecipients() {
+		lane := m.LaneIn(r.Destination())
+		for s := range v.Suspensions() {
+			if s.Key.Covers(lane.Queue) || s.Key == mail.QueueApplication.Key(lane.Application) {
+				name := cmp.Or(string(s.Key), "all delivery")
+				return strings.TrimSuffix(name+" is suspended by "+cmp.Or(s.By, "an administrator")+": "+s.Reason, ": ")
+			}
+		}
+	}
+	return ""
 }
 
 // Detail returns m's recipients, history and other details that Message omits.
@@ -139,11 +170,11 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		detail.Poison = m.Suspension
 	}
 
-	resubmitted := map[string]api.State{} // state of the latest resubmission, by recipient address
+	resubmitted := map[string]*tables.Recipient{} // in the latest resubmission, by address
 	for x := range v.Resubmissions(m.ID) {
 		detail.Resubmitted = append(detail.Resubmitted, x.ID)
 		for i := range x.Recipients {
-			resubmitted[x.Recipients[i].Address] = api.State(x.Recipients[i].State.String())
+			resubmitted[x.Recipients[i].Address] = &x.Recipients[i]
 		}
 	}
 
@@ -157,7 +188,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Destination:   string(r.Destination()),
 			State:         api.State(r.State.String()),
 			Attempts:      r.Attempts,
-			NextAttempt:   r.NextAttempt,
+			NextAttempt:   NextAttempt(v, m, r),
 			Done:          r.Done,
 			Reply:         r.Reply,
 			Remote:        r.Remote,
@@ -166,8 +197,11 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Notify:        m.RequestedDSN(r).Notify.String(),
 			ORCPT:         m.RequestedDSN(r).ORCPT,
 			To:            describeRedirect(m, r),
-			ResubmitState: resubmitted[r.Address],
+			Duplicate:     r.Duplicate,
 		})
+		if latest := resubmitted[r.Address]; latest != nil {
+			detail.Recipients[i].ResubmitState, detail.Recipients[i].Duplicate = api.State(latest.State.String()), latest.Duplicate
+		}
 	}
 
 	return detail

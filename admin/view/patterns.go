@@ -1,7 +1,6 @@
 package view
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"regexp"
@@ -22,13 +21,11 @@ type patterns struct {
 	address, sender, recipient, user, reason *regexp.Regexp
 
 	addressWords map[string]*regexp.Regexp // by search word; the word may match an address or the Message-ID
-	// terms are lowercase substrings that must each appear in an address, the
-	// subject, or the queue ID assigned by the upstream server
-	// (Trace.Forwarded.ID). They also include subjectParts. That doesn't change
-	// what matches, but lets package tracker rule out more of its stored
-	// records with ContainsTerms before decoding them.
+	// terms are substrings that must each appear in an address, the subject, or
+	// the queue ID assigned by the upstream server (Trace.Forwarded.ID). Like the
+	// next two fields, they've been passed through api.Fold.
 	terms []string
-	// subjectWords are whole words that the subject must contain, in lowercase.
+	// subjectWords are whole words that the subject must contain.
 	subjectWords []string
 	subjectParts []string // required subject substrings, for scripts without spaces, such as Chinese
 	words        [][]byte // for MayMatch
@@ -55,9 +52,8 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		user:         compile(f.User, api.CompileAddress),
 		reason:       compile(f.ErrorMatch, api.CompilePattern),
 		addressWords: map[string]*regexp.Regexp{},
-		terms:        api.UnspacedParts(f.Subject),
-		subjectWords: api.SubjectWords(f.Subject),
-		subjectParts: api.UnspacedParts(f.Subject),
+		subjectWords: api.SubjectWords(api.Fold(f.Subject)),
+		subjectParts: api.UnspacedParts(api.Fold(f.Subject)),
 		words:        requiredWords(f),
 	}
 
@@ -67,7 +63,7 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		} else {
 			// Terms already match as substrings, so a wildcard just splits the
 			// word: "inv*2024" becomes "inv" and "2024".
-			p.terms = append(p.terms, strings.Fields(strings.ToLower(strings.ReplaceAll(word, "*", " ")))...)
+			p.terms = append(p.terms, strings.Fields(api.Fold(strings.ReplaceAll(word, "*", " ")))...)
 		}
 	}
 	return p, err
@@ -81,7 +77,7 @@ func (p *patterns) matchTexts(m *tables.Message, addressesOf func(*tables.Messag
 	case p.sender != nil && !p.sender.MatchString(m.Envelope.ReversePath) && !p.sender.MatchString(m.OriginalSender()),
 		p.user != nil && (m.Trace.User == "" || !p.user.MatchString(m.Trace.User)),
 		p.address != nil && !slices.ContainsFunc(addressesOf(m), p.address.MatchString),
-		len(p.terms) > 0 && !p.ContainsTerms([]byte(m.Fields.Subject+" "+m.Trace.Forwarded.ID+" "+strings.Join(addressesOf(m), " "))):
+		len(p.terms) > 0 && !containsAll(m.Fields.Subject+" "+m.Trace.Forwarded.ID+" "+strings.Join(addressesOf(m), " "), p.terms):
 		return false
 	}
 	for word, pattern := range p.addressWords {
@@ -89,18 +85,19 @@ func (p *patterns) matchTexts(m *tables.Message, addressesOf func(*tables.Messag
 			return false
 		}
 	}
-	missingWord := func(word string) bool { return !slices.Contains(api.SubjectWords(m.Fields.Subject), word) }
-	missingPart := func(part string) bool { return !strings.Contains(m.Fields.Subject, part) }
-	return !slices.ContainsFunc(p.subjectWords, missingWord) && !slices.ContainsFunc(p.subjectParts, missingPart)
+
+	if len(p.subjectWords)+len(p.subjectParts) == 0 {
+		return true
+	}
+	words := api.SubjectWords(api.Fold(m.Fields.Subject))
+	isMissing := func(word string) bool { return !slices.Contains(words, word) }
+	return !slices.ContainsFunc(p.subjectWords, isMissing) && containsAll(m.Fields.Subject, p.subjectParts)
 }
 
-// ContainsTerms reports whether text contains all of the filter's free-text
-// search terms, ignoring case.
-func (p *patterns) ContainsTerms(text []byte) bool {
-	if len(p.terms) > 0 {
-		text = bytes.ToLower(text)
-	}
-	return !slices.ContainsFunc(p.terms, func(part string) bool { return !bytes.Contains(text, []byte(part)) })
+// containsAll reports whether text, once it's folded, contains all the parts.
+func containsAll(text string, parts []string) bool {
+	text = api.Fold(text)
+	return !slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(text, part) })
 }
 
 // addressesOf returns m's sender and recipient addresses, both before and after

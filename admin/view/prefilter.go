@@ -7,11 +7,13 @@ import (
 	"strings"
 
 	"mailraft/admin/api"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 // This file rules out messages without decoding them. Addresses, subjects and names
 // appear verbatim in an encoded message, so it can only match a filter if it
-// contains the filter's text.
+// contains the filter's text, or if its subject may be spelled with accents.
 
 // asciiWord matches the parts of a filter that we look for. They leave out
 // wildcards and quotes, and split an address where a subaddress may interrupt it.
@@ -48,5 +50,15 @@ func (p *patterns) MayMatch(row []byte) bool {
 
 	isMissing := func(word []byte) bool { return !bytes.Contains(lower, word) }
 	isPresent := func(letter string) bool { return bytes.Contains(row, []byte(letter)) }
-	return !slices.ContainsFunc(p.words, isMissing) || slices.ContainsFunc(foldsToASCII, isPresent)
+	if !slices.ContainsFunc(p.words, isMissing) || slices.ContainsFunc(foldsToASCII, isPresent) {
+		return true
+	}
+	return len(p.terms)+len(p.subjectWords) > 0 && !hasASCIISubject(row)
+}
+
+func hasASCIISubject(row []byte) bool {
+	var m struct {
+		Fields mail.Fields `cbor:"5,keyasint"`
+	}
+	return tables.Dec.Unmarshal(row, &m) == nil && mail.IsASCII(m.Fields.Subject)
 }

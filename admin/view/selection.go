@@ -44,6 +44,8 @@ type Selection struct {
 	IsBrief bool
 	// IsWhole makes a selection by ID match and return each message's [Whole].
 	IsWhole bool
+	// After is a pagination cursor. Messages only returns higher IDs.
+	After mail.ID
 
 	isTracking       bool // matching tracking records; see NewTrackingSelection
 	byRecipientState bool // States is a recipient-level condition; see ForRecipientsOf
@@ -143,7 +145,7 @@ func (s *Selection) checkNames() (err error) {
 func (s *Selection) Messages() iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		for m := range s.candidates() {
-			if s.Match(m) && !yield(m) {
+			if m.ID.Compare(s.After) > 0 && s.Match(m) && !yield(m) {
 				return
 			}
 		}
@@ -170,7 +172,7 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		return s.view.ByMessageID(s.MessageID)
 	// The filter's states, or the default if it has none, rule out finished messages.
 	case s.ActiveOnly():
-		return s.view.ScanActive(mail.ID{}, s.decode)
+		return s.view.ScanActive(s.After, s.decode)
 	// The filter selects the messages that the request created, so only scan
 	// its lifetime. CompletedAt is zero if it may still create more.
 	case s.Request != 0:

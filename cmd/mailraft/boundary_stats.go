@@ -26,7 +26,7 @@ func boundaryStatsCommand() *cli.Command {
 }
 
 func showRates(s *session) error {
-	last, err := mail.ParseDuration(s.String("last"))
+	last, err := mail.ParseTypedDuration(s.String("last"))
 	if err != nil || last <= 0 || last > api.MaxRatesMinutes*time.Minute {
 		return usageError("--last %q: expected a duration of up to 7d, such as 12h", s.String("last"))
 	}
@@ -65,6 +65,9 @@ func printRates(w screen, r api.Rates) {
 	t.Flush()
 
 	w.printf("each row covers %s\n", mail.FormatDuration(step))
+	if r.Incomplete {
+		w.println("a member stopped in this period, so the counts may be too low")
+	}
 }
 
 // formatCountOrDash rounds n to a whole number, or returns "-" if n is

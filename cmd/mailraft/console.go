@@ -23,7 +23,7 @@ func consoleCommand() *cli.Command {
 	return newCommand("console",
 		"monitor and manage the cluster in a browser\n"+
 			"Prints a URL to open in your browser and runs until you press Ctrl-C. Each URL works once, after which a new one is printed.\n"+
-			"The console runs with your permissions and accepts only local connections. If a member fails, it switches to another one.\n"+
+			"The console runs with your permissions and accepts only local connections. With --addr, it switches members if one fails.\n"+
 			"To use it from your workstation, run it there with --addr, or open an SSH tunnel to a member:\n"+
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
 		connectedAction(noArguments, runConsole),

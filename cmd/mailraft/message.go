@@ -62,11 +62,10 @@ var messageListing = listing[api.Message]{
 	fitToTerminal: true,
 	row: func(now mail.Time, m api.Message) cells {
 		next := "-"
-		// Like a suspended message, a poison message isn't retried until an
-		// administrator resumes it.
-		isSuspended := m.State == api.StateSuspended || m.State == api.StatePoison
-		if m.NextAttempt != 0 && !isSuspended {
+		if m.NextAttempt != 0 {
 			next = formatDue(now, m.NextAttempt)
+		} else if m.Suspension != "" {
+			next = "when resumed"
 		}
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone-m.RecipientsFailed, m.RecipientsTotal)
 		return cells{
@@ -192,6 +191,7 @@ func printMessage(w screen, m *api.Message) {
 	line, linef := t.addField, t.addFieldf
 	line("ID", m.ID)
 	line("State", m.State)
+	line("Suspension", m.Suspension)
 	line("Message-ID", m.MessageID)
 	line("Subject", truncateText(m.Subject, 100))
 	line("Sender", senderText(m.Sender)+phrase.Prefix(", rewritten from ", detail.RewrittenFrom))

@@ -78,8 +78,10 @@ const groupColumns = "messages\trecipients\tdeferred\tsize\toldest\tnext try"
 // for one destination or from one sender.
 func groupRow(now mail.Time, g api.QueueGroup) cells {
 	next := "-"
-	if g.Recipients > 0 {
+	if g.NextAttempt != 0 {
 		next = formatDue(now, g.NextAttempt)
+	} else if g.Recipients > 0 {
+		next = "when resumed"
 	}
 	return cells{
 		g.Messages, g.Recipients, g.Deferred,

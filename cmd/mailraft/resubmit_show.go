@@ -121,7 +121,7 @@ func progressText(request *api.OneRequest) string {
 
 	total := &request.Total
 	text := fmt.Sprintf("%s %s: %s sent, %s delivered",
-		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
+		request.Percent(), request.State, formatCount(total.Sent), formatCount(total.Delivered))
 
 	if total.Delivered > 0 && !request.Relayed {
 		text += " (" + duplicateCheckText(request) + ")"
@@ -171,7 +171,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	field, fieldf := t.addField, t.addFieldf
 	field("Request", request.ID)
 	field("State", stateText(&request.Request))
-	field("Selection", filterText(request.RequestFilter))
+	field("Selection", request.Summary())
 	if request.Bounced {
 		field("Bounced", intervalText(request.RequestFilter))
 	} else {
@@ -252,7 +252,7 @@ func printCounts(w screen, c *api.RequestCounts, listFailed string) {
 		w.println()
 		t := newTable(w, "skipped\treason")
 		for _, x := range c.Skipped {
-			t.addRow(formatCount(x.Count), string(x.Reason)+phrase.Prefix(": ", skipReasonTexts[x.Reason]))
+			t.addRow(formatCount(x.Count), string(x.Reason)+phrase.Prefix(": ", x.Reason.Describe()))
 		}
 		t.Flush()
 	}
@@ -274,23 +274,8 @@ func printCounts(w screen, c *api.RequestCounts, listFailed string) {
 	}
 }
 
-// skipReasonTexts explains each reason for skipping a recipient.
-var skipReasonTexts = map[api.SkipReason]string{
-	api.SkipAlreadySent: "this request already resubmits the message to the same mailbox",
-	api.SkipInProgress:  "another request is resubmitting the message",
-	api.SkipMoved:       "the mailbox has moved to another database",
-	api.SkipRemoved:     "the mailbox no longer exists",
-	api.SkipExternal:    "the recipient is not a mailbox in this cluster",
-	api.SkipAlias:       "the address is now an alias and may belong to someone else",
-	api.SkipReused:      "the mailbox was removed and added again, and may belong to someone else",
-	api.SkipResent:      "an earlier request has resent the message; to send it once more, use --allow-duplicates",
-	api.SkipUnknown:     "the next hop said that the recipient does not exist",
-	api.SkipForbidden:   "the application may no longer send to the recipient",
-	api.SkipUnrouted:    "the address is now local, or has no route",
-}
-
 func printPlan(w screen, p *api.Plan) {
-	w.printf("%s, %s %s\n", filterText(p.RequestFilter), p.Verb(), intervalText(p.RequestFilter))
+	w.printf("%s, %s %s\n", p.Summary(), p.Verb(), intervalText(p.RequestFilter))
 	printEstimate(w, p)
 	if p.Relayed {
 		w.println("recipients who already have the mail will get a duplicate")

@@ -48,10 +48,10 @@ func trackMessages(s *session) error {
 	isOnlyTerm := len(flags) == 0 && len(strings.Fields(text)) == 1
 	switch {
 	case isOnlyTerm && q.Has("id"):
-	case isOnlyTerm && strings.HasPrefix(text, "<"):
+	case isOnlyTerm && strings.HasPrefix(text, "<") && strings.Contains(text, "@"):
 		q = url.Values{"message_id": {text}}
 	default:
-		return searchTracking(s, q)
+		return searchTracking(s, text, flags, q)
 	}
 
 	return printList(s, "/v1/tracking/events", q, listing[api.Event]{
@@ -63,9 +63,12 @@ func trackMessages(s *session) error {
 }
 
 // searchTracking prints one row per matching message, oldest first. It then
-// explains any gaps in the results, such as a member that didn't respond.
-func searchTracking(s *session, q url.Values) error {
-	found, err := get[api.Tracked](s, "/v1/tracking", q)
+// explains any gaps in the results, such as a member that didn't respond. q combines
+// text and flags.
+func searchTracking(s *session, text string, flags, q url.Values) error {
+	found, err := api.Search(text, flags, time.Now(), func(q url.Values) (api.Tracked, error) {
+		return get[api.Tracked](s, "/v1/tracking", q)
+	})
 	if err != nil {
 		return err
 	}
@@ -139,7 +142,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}
 	}
-	result += phrase.Prefix(", resubmitted: ", string(r.ResubmitState))
+	result += phrase.Prefix(", resubmitted: ", r.DescribeResubmission())
 	if r.Reply != nil {
 		reply = truncateText(r.Reply.String(), 80)
 	}

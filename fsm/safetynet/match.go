@@ -63,3 +63,23 @@ func matchingDeliveries(t tables.Tables, r tables.Request, stop func() bool) ite
 		}
 	}
 }
+
+// CountUnsent returns the number of matching deliveries that the open request r has
+// yet to reach, or that are waiting for a member. It's a lower bound if stop returns
+// true.
+func CountUnsent(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (n int) {
+	for _, w := range r.Waiting {
+		n += w.Count
+	}
+
+	d, rejection := newDecider(t, &r, now)
+	for rejection == nil && !r.Scanned && !stop() {
+		found := nextDeliveries(t, &r, planBatchSize)
+		for i, m := range readMessages(t, found) {
+			if m != nil {
+				n += len(d.matchingIndexes(m, found[i].recipientIndexes))
+			}
+		}
+	}
+	return n
+}

@@ -133,6 +133,17 @@ func (t Tables) Resubmissions(origin mail.ID) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(TabOrigin).ID(origin))
 }
 
+// AllResubmissions iterates over the IDs of each resubmission's origin and of itself.
+func (t Tables) AllResubmissions() iter.Seq2[mail.ID, mail.ID] {
+	return func(yield func(origin, id mail.ID) bool) {
+		for k := range t.ScanPrefix(Tab(TabOrigin)) {
+			if !yield(LastID(k[:len(k)-len(mail.ID{})]), LastID(k)) {
+				return
+			}
+		}
+	}
+}
+
 // Unrestored iterates over the resubmissions that an activation's request
 // failed to deliver, so that a user may be missing them (Recipient.Unrestored).
 // It only includes those still in the Safety Net.

@@ -286,3 +286,20 @@ func TestRetentionMatchesAPIRange(t *testing.T) {
 		t.Errorf("state retains %s, but the API offers %d minutes", tables.MailCountRetention, api.MaxRatesMinutes)
 	}
 }
+
+func TestRatesAreIncompleteAfterAMemberStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestBoundary(t, 1, 2)
+		defer b.stop()
+		time.Sleep(3 * time.Minute)
+		if b.sum(10).Incomplete {
+			t.Error("the rates are incomplete although both members are running")
+		}
+
+		b.member(2).stop()
+		time.Sleep(3 * time.Minute)
+		if !b.sum(10).Incomplete {
+			t.Error("the rates claim to be complete")
+		}
+	})
+}

@@ -47,7 +47,7 @@ func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.D
 
 	end := minuteOf(now.Add(-settleTime))
 	begin := end.Add(-span).Truncate(step)
-	rates := api.Rates{Start: begin, Step: mail.DurationOf(step)}
+	rates := api.Rates{Start: begin, Step: mail.DurationOf(step), Incomplete: hasDropout(t, begin, end)}
 	for at := begin; at < end; at = at.Add(step) {
 		s := sumMinutes(t, at, min(at.Add(step), end))
 		s.step = step
@@ -58,6 +58,21 @@ func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.D
 		rates.Queue = append(rates.Queue, s.queue)
 	}
 	return rates
+}
+
+// hasDropout reports whether fewer members recorded some minute in [begin, end) than
+// the one before it.
+func hasDropout(t tables.Tables, begin, end mail.Time) bool {
+	rows := map[mail.Time]int{}
+	for count := range t.MailCounts(begin.Add(-time.Minute), end) {
+		rows[count.Minute]++
+	}
+	for minute, n := range rows {
+		if next := minute.Add(time.Minute); next < end && rows[next] < n {
+			return true
+		}
+	}
+	return false
 }
 
 // bucket holds the cluster-wide counts for one data point.

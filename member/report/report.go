@@ -10,6 +10,7 @@
 package report
 
 import (
+	"cmp"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -23,6 +24,9 @@ import (
 	"mailraft/smtpd/ingress"
 	"mailraft/smtpd/milter"
 	"path/filepath"
+
+	"mailraft/internal/directory"
+	"mailraft/resubmit/activemanager"
 )
 
 // Certificates returns the validity period of each certificate used by the SMTP
@@ -50,6 +54,17 @@ func Pressure(p pressure.Pressure) api.Pressure {
 		})
 	}
 	return v
+}
+
+// CopyErrors returns the error from each database copy that failed w's latest check.
+func CopyErrors(w *activemanager.Watch) map[directory.Addr]string {
+	errs := map[directory.Addr]string{}
+	for _, f := range w.Findings() {
+		if !f.Healthy {
+			errs[f.Addr] = cmp.Or(f.Text, "no response")
+		}
+	}
+	return errs
 }
 
 // Milters returns each milter's current state in its admin API form.

@@ -27,7 +27,7 @@ func track(t *testing.T, b *admintest.Boundary, tr *Tracker, id mail.ID) string 
 	v := b.View()
 	defer v.Close()
 	names := view.NamesOf(v)
-	m, detail := view.Message(found[0], names, b.Now), view.Detail(v, found[0], names)
+	m, detail := view.Message(v, found[0], names, b.Now), view.Detail(v, found[0], names)
 	events := slices.DeleteFunc(detail.Events, func(e api.Event) bool { return e.Event == "HADISCARD" || e.Event == "EXPIRE" })
 	text, err := json.MarshalIndent([]any{m.Sender, m.Subject, m.MessageID, m.Size, m.Accepted, m.Finished, m.Primary, detail.Client, detail.Recipients, events}, "", " ")
 	if err != nil {

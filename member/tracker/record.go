@@ -172,7 +172,7 @@ func termsOf(m *recordBody, outcomes []recipientOutcome) []string {
 	} else if !m.Parent.IsZero() {
 		terms = append(terms, termOrigin+m.Parent.String())
 	}
-	for _, word := range api.SubjectWords(m.Fields.Subject) {
+	for _, word := range api.SubjectWords(api.Fold(m.Fields.Subject)) {
 		terms = append(terms, termSubject+word)
 	}
 	return terms

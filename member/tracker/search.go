@@ -226,9 +226,7 @@ func (s *searcher) readRecords(before mail.ID) error {
 			return false
 		}
 
-		// Rule out most records without decoding them. ContainsTerms is slower,
-		// but also covers the free-text words that aren't ASCII.
-		if r.ID.Compare(before) >= 0 || !s.selection.MayMatch(r.Body) || !s.selection.ContainsTerms(r.Body) {
+		if r.ID.Compare(before) >= 0 || !s.selection.MayMatch(r.Body) {
 			return true
 		}
 

@@ -167,7 +167,7 @@ func (t *Tracker) SearchLocal(ctx context.Context, q api.Filter) (found api.Trac
 	defer v.Close()
 	names, now := view.NamesOf(v), v.Applied().Time
 	for _, x := range page.Messages {
-		doc := view.Message(x, names, now)
+		doc := view.Message(v, x, names, now)
 		doc.Detail = view.Detail(v, x, names)
 		found.Items = append(found.Items, doc)
 	}

@@ -7,7 +7,12 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/internal/mail"
+
+	"golang.org/x/text/unicode/norm"
 )
+
+// maxIndexedWords is how many words of a subject filter are looked up in the index.
+const maxIndexedWords = 8
 
 // chooseTerms translates a filter into index terms (see record.go), so that a
 // search doesn't have to scan every record. Any message that matches f has at
@@ -48,8 +53,12 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 	if id := strings.Trim(f.MessageID, "<>"); id != "" {
 		lists = append(lists, []string{termMessageID + id, termMessageID + "<" + id + ">"})
 	}
-	for _, word := range api.SubjectWords(f.Subject) {
-		lists = append(lists, []string{termSubject + word})
+	// Release 0.9.0 only indexed a subject's first 24 words, and with their accents.
+	words := api.SubjectWords(norm.NFC.String(f.Subject))
+	for _, word := range words[:min(len(words), maxIndexedWords)] {
+		if folded := api.SubjectWords(api.Fold(word)); len(folded) > 0 {
+			lists = append(lists, slices.Compact([]string{termSubject + word, termSubject + folded[0]}))
+		}
 	}
 	// Words other than addresses match as substrings, so the index can't look them up.
 	for word := range strings.FieldsSeq(f.Search) {

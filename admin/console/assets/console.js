@@ -2,6 +2,7 @@
 // chart cursors and keyboard shortcuts. The server renders all pages and regions,
 // so every page and action also works without JavaScript.
 const body = document.body;
+const consoleLost = "The console is not responding. If it was restarted, open the new URL that it printed";
 
 // ---- live regions ----------------------------------------------------------------------------
 
@@ -78,7 +79,17 @@ function markOffline(reason) {
 let newsTimer;
 function expectNews() {
   clearTimeout(newsTimer);
-  newsTimer = setTimeout(() => markOffline("No updates for 10 s"), 10000);
+  newsTimer = setTimeout(() => {
+    markOffline("No updates for 10 s");
+    if (document.hidden) connectLater(60000);
+  }, 10000);
+}
+
+// endUpdate follows each complete update. lost is why it failed, if it did.
+function endUpdate(lost) {
+  markOffline(lost);
+  if (document.hidden) connectLater(10000);
+  else expectNews();
 }
 
 // reload reloads the page unless the user is typing or has a dialog open, in which
@@ -87,14 +98,21 @@ function reload() {
   if (!dialog.open && !document.activeElement?.value) location.reload();
 }
 
-// connect subscribes to region updates. Browsers allow only six connections per
-// host and each stream uses one, so a hidden tab stays connected only if its title
-// shows the headline.
-let source;
+// connect subscribes to region updates. Browsers allow only six connections per host
+// and each stream uses one, so a hidden tab disconnects. If its title shows the
+// cluster's state, it comes back for a single update now and then.
+let source, connectTimer;
+function connectLater(delay) {
+  source.close();
+  clearTimeout(newsTimer);
+  connectTimer = setTimeout(connect, delay);
+}
+
 function connect() {
   source?.close();
   clearTimeout(newsTimer);
-  if (document.hidden && !document.getElementById("headline")) return;
+  clearTimeout(connectTimer);
+  if (document.hidden && !document.getElementById("answers") && !body.hasAttribute("data-reload")) return;
   source = new EventSource(body.dataset.liveUrl);
   expectNews();
   source.onmessage = e => {
@@ -106,13 +124,12 @@ function connect() {
   };
   source.addEventListener("seen", () => {
     if (body.hasAttribute("data-reload")) location.reload(); // replace the error page now that the console has recovered
-    markOffline("");
-    expectNews();
+    endUpdate("");
   });
-  source.addEventListener("lost", e => { markOffline(JSON.parse(e.data)); expectNews(); });
+  source.addEventListener("lost", e => endUpdate(JSON.parse(e.data)));
   source.onerror = () => {
-    markOffline("The console is not responding");
-    if (source.readyState === EventSource.CLOSED) setTimeout(connect, 3000); // otherwise the browser reconnects automatically
+    markOffline(consoleLost);
+    connectLater(3000);
   };
 }
 
@@ -126,6 +143,7 @@ async function getPart(url, signal) {
   const address = new URL(url, location);
   address.searchParams.set("part", "dialog");
   const reply = await fetch(address, { signal });
+  if (!reply.headers.get("Content-Type")?.startsWith("text/html")) throw new Error("the login has ended");
   return reply.text();
 }
 
@@ -140,9 +158,13 @@ function addressOf(form, forget) {
 }
 
 async function openDialog(url) {
-  dialog.innerHTML = await getPart(url);
+  const html = await whileWaiting(getPart(url)).catch(() => "");
+  if (!html) return showStatus(consoleLost + ".");
+  dialog.innerHTML = html;
   if (!dialog.open) dialog.showModal();
-  dialog.querySelector("input:not([type=hidden]), select, button")?.focus(); // never the submit button
+  const first = dialog.querySelector("input:not([type=hidden]), select, button"); // never the submit button
+  first?.focus();
+  first?.select?.();
 }
 
 // updatePreview refreshes a dialog after an edit, then re-enables its submit button.
@@ -151,19 +173,20 @@ let preview = new AbortController();
 async function updatePreview(form) {
   const { signal } = preview = new AbortController(), text = await getPart(addressOf(form), signal).catch(() => "");
   if (signal.aborted) return; // superseded by a later edit
-  const fresh = parse(text || "The console is not responding."), parts = fresh.querySelectorAll("[data-fresh]");
-  if (!parts.length) return showError(form, (fresh.querySelector(".reply") ?? fresh).textContent.trim());
+  const fresh = parse(text || consoleLost + "."), parts = fresh.querySelectorAll("[data-fresh]");
+  if (!parts.length) return showError(form, (fresh.querySelector("[data-refusal]") ?? fresh).textContent.trim());
   showError(form, "");
   form.querySelectorAll("[data-fresh]").forEach((element, i) => morph(element, parts[i]));
-  const button = form.querySelector("[data-go]"), { textContent, className } = fresh.querySelector("[data-go]");
-  Object.assign(button, { textContent, className });
-  button.disabled = false;
+  const { textContent, className, disabled } = fresh.querySelector("[data-go]");
+  Object.assign(form.querySelector("[data-go]"), { textContent, className, disabled });
+  form.elements.version.value ||= fresh.querySelector("[name=version]").value; // an earlier one is what the user read
 }
 
 function showError(form, text) {
   const element = form.querySelector("[data-error]");
   element.textContent = text;
   element.hidden = !text;
+  if (text) element.scrollIntoView({ block: "nearest" });
 }
 
 let previewTimer;
@@ -175,7 +198,11 @@ document.addEventListener("input", e => {
   clearTimeout(previewTimer);
   previewTimer = setTimeout(updatePreview, 150, form);
 });
-dialog.addEventListener("click", e => { if (e.target === dialog || e.target.closest("[data-close]")) dialog.close(); });
+
+// A selection that's dragged past the dialog's edge also ends with a click on the backdrop.
+let pressedBackdrop = false;
+dialog.addEventListener("pointerdown", e => pressedBackdrop = e.target === dialog);
+dialog.addEventListener("click", e => { if (e.target === dialog && pressedBackdrop || e.target.closest("[data-close]")) dialog.close(); });
 
 const status = document.createElement("p");
 status.className = "toast";
@@ -188,6 +215,18 @@ function showStatus(text) {
   statusTimer = setTimeout(() => status.textContent = "", Math.max(6000, 80 * text.length)); // allow time to read warnings
 }
 
+// whileWaiting returns a request's result, and says so if it's slow.
+async function whileWaiting(request, form) {
+  const show = text => form ? showError(form, text) : showStatus(text);
+  const timer = setTimeout(show, 2000, "Waiting for the cluster…");
+  try {
+    return await request;
+  } finally {
+    clearTimeout(timer);
+    show("");
+  }
+}
+
 // Submit forms in the background, unless the form is a page of its own.
 document.addEventListener("submit", async e => {
   const form = e.target;
@@ -198,15 +237,17 @@ document.addEventListener("submit", async e => {
   preview.abort(); // a pending preview would re-enable the button
   if (button) button.disabled = true;
   try {
-    const reply = await fetch(form.getAttribute("action"), { method: "POST", body: values, headers: { Accept: "text/plain" } });
-    const text = await reply.text(), inDialog = dialog.contains(form);
+    const request = fetch(form.getAttribute("action"), { method: "POST", body: values, headers: { Accept: "text/plain" } });
+    const inDialog = dialog.contains(form), reply = await whileWaiting(request, inDialog && form), text = await reply.text();
     if (inDialog && reply.status === 409) await openDialog(addressOf(form, true)); // the state has changed since the preview
     const shown = dialog.querySelector("form"); // null if the action is no longer possible
     if (inDialog && !reply.ok && shown) return showError(shown, text);
     if (inDialog) dialog.close();
     showStatus(text);
   } catch {
-    showStatus("The console is not responding. Check whether the change took effect before retrying.");
+    const text = consoleLost + ". Check whether the change took effect before retrying.";
+    if (dialog.contains(form)) showError(form, text); // the dialog covers the status
+    else showStatus(text);
   } finally {
     if (button) button.disabled = false;
   }
