@@ -35,7 +35,7 @@ func (v *visitor) clickDialog(selector string) {
 func (v *visitor) fill(name, value string) {
 	v.t.Helper()
 	v.evaluate(fmt.Sprintf(`{
-		const input = document.querySelector("dialog [name=%s]");
+		const input = document.querySelector("form[data-preview] [name=%s]");
 		input.value = %q;
 		input.dispatchEvent(new Event("input", { bubbles: true }));
 	""}`, name, value))

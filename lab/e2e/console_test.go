@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -44,7 +45,13 @@ func (b *boundary) visitConsole() *visitor {
 	if out, code := b.runRemote(dir, token, "boundary", "enroll", "--name", "anna", "--token", "-", address); code != 0 {
 		b.t.Fatalf("enroll: %s", out)
 	}
-	cmd := exec.CommandContext(b.ctx, b.Exe, "console", "--addr", address, "--identity", dir)
+	return b.startConsole("--addr", address, "--identity", dir)
+}
+
+// startConsole runs "mailraft console" with args, and opens it in a browser.
+func (b *boundary) startConsole(args ...string) *visitor {
+	b.t.Helper()
+	cmd := exec.CommandContext(b.ctx, b.Exe, append([]string{"console"}, args...)...)
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -190,10 +197,14 @@ func (v *visitor) takePicture(name string) {
 	}
 }
 
-func (v *visitor) checkProblems() {
+// checkProblems reports the browser's errors, other than the expected ones. The browser
+// also logs each request that the console refuses.
+func (v *visitor) checkProblems(expected ...string) {
 	v.t.Helper()
 	for _, p := range v.Problems() {
-		v.t.Errorf("error in the browser console: %s", p)
+		if !slices.ContainsFunc(expected, func(text string) bool { return strings.Contains(p, text) }) {
+			v.t.Errorf("error in the browser console: %s", p)
+		}
 	}
 }
 
@@ -343,10 +354,10 @@ func (v *visitor) findResubmittedMail() {
 	}
 	awaitRows("delivered")
 	v.cli("resubmit", "add", "--recipient", "berta@sales.test", "--start", "yesterday")
-	awaitRows("delivered, resubmitted: delivered")
+	awaitRows("delivered, resubmitted: already in the mailbox")
 	v.eventually("the console's member has applied it", func() error {
 		v.open("messages?q="+url.QueryEscape(words), 390)
-		return v.check(`document.querySelector("main tbody")?.textContent.includes("Delivered, resubmitted")`)
+		return v.check(`document.querySelector("main tbody")?.textContent.includes("a resubmission found it in the mailbox")`)
 	})
 	v.awaitText("main tbody", subject)
 }
@@ -382,11 +393,7 @@ func (v *visitor) submitStaleDialog() {
 	if err := v.check(`!document.querySelector("dialog").open`); err != nil {
 		v.t.Error(err)
 	}
-	for _, p := range v.Problems() {
-		if !strings.Contains(p, "status of 409") { // the browser logs the rejection
-			v.t.Errorf("error in the browser console: %s", p)
-		}
-	}
+	v.checkProblems("status of 409")
 }
 
 // evaluate runs JavaScript in the page, and returns the resulting text.
@@ -399,17 +406,13 @@ func (v *visitor) evaluate(script string) (text string) {
 	return text
 }
 
-// chooseOption is a script that selects an option in the first drop-down list
-// of the dialog or page.
-const chooseOption = `{ const list = document.querySelector("form[data-preview] select"); list.value = %q; list.dispatchEvent(new Event("input", { bubbles: true })); "" }`
-
 // openDialogInTab opens a dialog as a standalone page, and checks that its
 // preview still updates.
 func (v *visitor) openDialogInTab() {
 	v.t.Helper()
 	v.do(chromedp.Navigate(v.base + "requests/new"))
 	v.awaitElement("main form[data-preview]")
-	v.evaluate(fmt.Sprintf(chooseOption, "2d"))
+	v.fill("start", "2d")
 	v.awaitText("main code", "--start 2d")
 }
 
@@ -424,31 +427,31 @@ func (v *visitor) receiveLatePreview() {
 		const reply = await real(...request);
 		return new Promise(resolve => window.release = () => resolve(reply));
 	}; "" }`)
-	v.evaluate(fmt.Sprintf(chooseOption, "2d"))
+	v.fill("start", "2d")
 	v.eventually("the first preview is on its way", func() error {
 		if v.evaluate(`typeof release`) != "function" {
 			return errors.New("no request")
 		}
 		return nil
 	})
-	v.evaluate(fmt.Sprintf(chooseOption, "1d"))
+	v.fill("start", "1d")
 	v.awaitText("dialog code", "--start 1d")
 	v.evaluate(`release(); ""`)
 	v.do(chromedp.Sleep(200 * time.Millisecond)) // for a page that shows it by mistake
 	if text, err := v.Text("dialog code"); err != nil || !strings.Contains(text, "1d") {
 		v.t.Errorf("the dialog shows a stale preview: %s %v", text, err)
 	}
-	v.evaluate(fmt.Sprintf(chooseOption, ""))
+	v.fill("start", "")
 	v.awaitElement("dialog [data-go]:enabled")
 }
 
-// openTabs opens more tabs than the browser allows connections to the console,
-// and checks that they all load.
+// openTabs opens the overview in more tabs than the browser allows connections to
+// the console, and checks that they all load.
 func (v *visitor) openTabs() {
 	v.t.Helper()
-	v.evaluate(`window.tabs = Array.from({ length: 8 }, () => window.open("queues")); ""`)
+	v.evaluate(`window.tabs = Array.from({ length: 8 }, () => window.open("./")); ""`)
 	v.eventually("all tabs are loaded", func() error {
-		if n := v.evaluate("String(tabs.filter(tab => tab.document.readyState === 'complete' && tab.document.querySelector('main h1')).length)"); n != "8" {
+		if n := v.evaluate("String(tabs.filter(tab => tab.document.readyState === 'complete' && tab.document.querySelector('#headline')).length)"); n != "8" {
 			return errors.New("only " + n)
 		}
 		return nil

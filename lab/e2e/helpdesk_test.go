@@ -87,17 +87,13 @@ func (v *visitor) openMessage(recipient string) {
 	v.checkWidth("messages/ID", 390)
 }
 
-// skipDuplicates makes the choice that the helpdesk's resubmit dialogs require.
-const skipDuplicates = `{ const list = document.querySelector("form[data-preview] [name=allow_duplicates]");
-	list.value = "false"; list.dispatchEvent(new Event("input", { bubbles: true })); "" }`
-
 // resendMessage finds a message addressed to two users and resubmits it to one of them.
 func (v *visitor) resendMessage() {
 	v.t.Helper()
 	v.openMessage("cy@example.test")
 	v.clickDialog(`#message-state [href$="/resend"]`)
-	v.evaluate(fmt.Sprintf(chooseOption, "cy@example.test"))
-	v.evaluate(skipDuplicates)
+	v.fill("recipient", "cy@example.test")
+	v.fill("allow_duplicates", "false")
 	v.fill("reason", "deleted by mistake")
 	v.deleteMail("cy")
 	v.submitDialog("1 delivery will be resubmitted")
@@ -112,7 +108,7 @@ func (v *visitor) restoreMailbox() {
 	v.deleteMail("cy")
 	v.clickDialog(`main [href$="/requests/new"]`)
 	v.fill("recipient", "cy@example.test")
-	v.evaluate(skipDuplicates)
+	v.fill("allow_duplicates", "false")
 	v.fill("reason", "emptied the mailbox")
 	v.submitDialog("1 delivery will be resubmitted")
 	v.awaitText("#requests-list", "emptied the mailbox\nby client:helpdesk for anna")
