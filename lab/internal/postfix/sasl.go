@@ -65,7 +65,7 @@ func StartSASL(ctx context.Context, dir, passwords string) (*SASL, error) {
 	for await.Sleep(ctx, 100*time.Millisecond) {
 		select {
 		case <-s.exited:
-			return nil, errors.New("Dovecot exited during startup; check that it's version 2.3")
+			return nil, errors.New("the Dovecot server exited during startup; check that it's version 2.3")
 		default:
 		}
 		if _, err := os.Stat(s.Socket); err == nil {
