@@ -24,6 +24,8 @@ import (
 // punctuation lists the characters trimmed from both ends of a word.
 const punctuation = `,;.!?/"'()[]„“”「」、。`
 
+var addressFilters = map[string]string{"from": "sender", "to": "recipient"}
+
 // ParseSearch converts a free-text search into query parameters for GET
 // /v1/tracking. It recognizes times after "since" and "before", parts of addresses
 // after "from" and "to", queue IDs, and client IP addresses. Everything else goes
@@ -34,7 +36,6 @@ func ParseSearch(text string, now time.Time) url.Values {
 
 	// Assign each word to a filter based on what it looks like. The
 	// words "from" and "to" are dropped, and only affect the next word.
-	addressFilters := map[string]string{"from": "sender", "to": "recipient"}
 	var addressFilter string // "sender" or "recipient" if the previous word was "from" or "to"
 	var words []string
 	for _, word := range extractTimes(typed, now, q) {
@@ -121,17 +122,16 @@ func Search(text string, filters url.Values, now time.Time, get func(url.Values)
 		return found, err
 	}
 
-	if err == nil && len(found.Items) == 0 && !found.More && moveNamesToSubject(q) {
-		if other, err := search(q); err == nil && len(other.Items) > 0 {
+	if phrases := moveNamesToSubject(q); err == nil && len(found.Items) == 0 && !found.More && len(phrases) > 0 {
+		other, _ := search(q) // empty if subjects aren't tracked
+		if other.Items = keepSubjects(other.Items, phrases...); len(other.Items) > 0 {
 			found = other
 		}
 	}
 
-	bySubject, subjectErr := search(querySubject(text))
-	fold := func(s string) string { return strings.Join(strings.Fields(Fold(s)), " ") }
-	bySubject.Items = slices.DeleteFunc(bySubject.Items, func(m Message) bool { return !strings.Contains(fold(m.Subject), fold(text)) })
-	switch {
-	case subjectErr != nil || len(bySubject.Items) == 0: // it fails if subjects aren't tracked
+	bySubject, _ := search(querySubject(text)) // likewise
+	switch bySubject.Items = keepSubjects(bySubject.Items, text); {
+	case len(bySubject.Items) == 0 && (!bySubject.TimedOut || len(found.Items) > 0):
 		return found, err
 	case err != nil:
 		return bySubject, nil
@@ -140,16 +140,25 @@ func Search(text string, filters url.Values, now time.Time, get func(url.Values)
 	return mergePages(found, bySubject, cmp.Or(limit, DefaultTrackingLimit)), nil
 }
 
-// moveNamesToSubject makes q look for the words after "from" and "to" in the subject
-// instead, as in "anna Welcome to Acme". It reports whether there were any.
-func moveNamesToSubject(q url.Values) bool {
-	for _, filter := range []string{"sender", "recipient"} {
-		if name := q.Get(filter); name != "" && !strings.Contains(name, "@") {
-			q.Set("subject", q.Get("subject")+" "+strings.Trim(name, "*"))
-			q.Del(filter)
+// keepSubjects returns the messages whose subjects contain all the phrases.
+func keepSubjects(list []Message, phrases ...string) []Message {
+	fold := func(s string) string { return strings.Join(strings.Fields(Fold(s)), " ") }
+	return slices.DeleteFunc(list, func(m Message) bool {
+		return slices.ContainsFunc(phrases, func(phrase string) bool { return !strings.Contains(fold(m.Subject), fold(phrase)) })
+	})
+}
+
+// moveNamesToSubject makes q look for "from WORD" and "to WORD" in the subject instead,
+// as in "anna Welcome to Acme". It returns those phrases.
+func moveNamesToSubject(q url.Values) (phrases []string) {
+	for _, keyword := range slices.Sorted(maps.Keys(addressFilters)) {
+		if name := q.Get(addressFilters[keyword]); name != "" && !strings.Contains(name, "@") {
+			phrases = append(phrases, keyword+" "+strings.Trim(name, "*"))
+			q.Set("subject", strings.Join(phrases, " "))
+			q.Del(addressFilters[keyword])
 		}
 	}
-	return q.Has("subject")
+	return phrases
 }
 
 // querySubject returns a query that finds at least the subjects that contain text. Whole

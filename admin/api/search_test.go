@@ -93,6 +93,18 @@ func TestSubjectSearchDoesNotHideOlderMatches(t *testing.T) {
 	}
 }
 
+func TestFromOnlyMatchesASubjectThatSaysSo(t *testing.T) {
+	found, err := Search("bob from Rome", nil, sunday, func(q url.Values) (Tracked, error) {
+		if q.Has("sender") {
+			return Tracked{}, nil
+		}
+		return Tracked{Items: []Message{{Subject: "Rome, seen from above"}, {Subject: "Greetings from Rome"}}}, nil
+	})
+	if err != nil || len(found.Items) != 1 || found.Items[0].Subject != "Greetings from Rome" {
+		t.Errorf("got %+v, %v", found, err)
+	}
+}
+
 func TestMergedPagesLeaveNoGap(t *testing.T) {
 	page := func(more bool, times ...mail.Time) (p Tracked) {
 		for _, at := range times {
