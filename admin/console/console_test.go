@@ -515,7 +515,7 @@ func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 	}
 
 	c := startConsole(t)
-	for _, path := range []string{"/messages?q=anna@sender.test", "/queues/suspend?key=db/DB1"} {
+	for _, path := range []string{"/messages?q=invoice", "/queues/suspend?key=db/DB1"} {
 		_, page := c.get(c.base + path)
 		r, err := c.browser.Get(c.host + regexp.MustCompile(`data-live-url="([^"]+)"`).FindStringSubmatch(page)[1])
 		if err != nil {
