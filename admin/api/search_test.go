@@ -126,7 +126,8 @@ func TestMergedPagesLeaveNoGap(t *testing.T) {
 
 func TestFoldKeepsWordBoundaries(t *testing.T) {
 	for text, want := range map[string]string{
-		"L’Été": "l'ete", "cafe\u0301": "cafe", "ΛΟΓΑΡΙΑΣΜΌΣ": "λογαριασμοσ", "Straße": "strasse", "Acme™": "acme™", "ＡＢ１": "ab1", "が": "が",
+		"L’Été": "l'ete", "cafe\u0301": "cafe", "ΛΟΓΑΡΙΑΣΜΌΣ": "λογαριασμοσ",
+		"Straße": "strasse", "Acme™": "acme™", "ＡＢ１": "ab1", "が": "が",
 	} {
 		if got := Fold(text); got != want {
 			t.Errorf("%q: got %q, want %q", text, got, want)

@@ -145,7 +145,8 @@ func TestPreviewShowsWhatCannotBeResubmitted(t *testing.T) {
 	c.member.set("POST /v1/databases/DB1/activate", api.Activation{Start: now - 1000, Plan: &plan})
 
 	_, page := c.get(c.base + "/databases/DB1/activate?copy=b")
-	for _, want := range []string{"no longer in the Safety Net", "must wait for m3", "3 deliveries skipped: the mailbox no longer", "timed out"} {
+	wanted := []string{"no longer in the Safety Net", "must wait for m3", "3 deliveries skipped: the mailbox no longer", "timed out"}
+	for _, want := range wanted {
 		if !strings.Contains(page, want) {
 			t.Errorf("dialog is missing %q", want)
 		}

@@ -243,23 +243,28 @@ func TestPagesShowTheBoundary(t *testing.T) {
 	c := startConsole(t)
 	suspendAll := "/queues/suspend?key=" + api.AllQueues
 	pages := map[string][]string{
-		"/":                                     {"Mail flows.", "Is mail accepted?", "Member m3 stopped responding", "partner.test", "connection refused", "1 can fail", "30 deliveries"},
+		"/": {
+			"Mail flows.", "Is mail accepted?", "Member m3 stopped responding",
+			"partner.test", "connection refused", "1 can fail", "30 deliveries",
+		},
 		"/queues":                               {"DB1", "452 4.2.2 mailbox full", "Suspend…", "Retry now"},
 		"/queues?by=error":                      {"452 4.2.2 mailbox full"},
 		"/messages":                             {"&lt;script&gt;alert(1)", "Deferred"},
 		"/messages?q=anna@sender.test":          {"anna<wbr>@sender.test"},
 		"/messages?by=destination&group=db/DB1": {"Showing only queued messages"},
-		"/messages/" + testID.String():          {"Accepted by m1", "to disk on m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min"},
-		"/databases":                            {"copy a active since", "at most 12 deliveries, ", "DB1 was activated on copy a"},
-		"/requests":                             {"Resubmitting", "running"},
-		"/requests/8":                           {"Request 8", "Cancel…"},
-		"/keys":                                 {"Find a message"},
-		"/queues/suspend?key=db/DB1":            {"Suspend delivery to DB1", "3 messages are currently queued", "mailraft queue suspend db/DB1"},
-		suspendAll:                              {"all destinations", "3 messages are currently queued"},
-		"/databases/DB1/activate?copy=b":        {"12 deliveries since", "mailraft database activate DB1 --copy b"},
-		"/members/m2/drain":                     {"m2 will stop accepting mail"},
-		"/requests/new":                         {"Enter an address"},
-		"/requests/8/cancel":                    {"3 deliveries already in progress", "3 messages will be deleted"},
+		"/messages/" + testID.String(): {
+			"Accepted by m1", "to disk on m1 and m2", "2 attempts deferred", "452 4.2.2 mailbox full", "Next attempt in 1 min",
+		},
+		"/databases":                     {"copy a active since", "at most 12 deliveries, ", "DB1 was activated on copy a"},
+		"/requests":                      {"Resubmitting", "running"},
+		"/requests/8":                    {"Request 8", "Cancel…"},
+		"/keys":                          {"Find a message"},
+		"/queues/suspend?key=db/DB1":     {"Suspend delivery to DB1", "3 messages are currently queued", "mailraft queue suspend db/DB1"},
+		suspendAll:                       {"all destinations", "3 messages are currently queued"},
+		"/databases/DB1/activate?copy=b": {"12 deliveries since", "mailraft database activate DB1 --copy b"},
+		"/members/m2/drain":              {"m2 will stop accepting mail"},
+		"/requests/new":                  {"Enter an address"},
+		"/requests/8/cancel":             {"3 deliveries already in progress", "3 messages will be deleted"},
 		"/messages/" + testID.String() + "/resend": {"12 deliveries will be resubmitted", "resubmit add " + testID.String()},
 	}
 	for _, path := range slices.Sorted(maps.Keys(pages)) {

@@ -184,6 +184,7 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"percent":  percent,
 		"about":    formatAbout,
 		"words":    strings.Fields,
+
 		"local": func(sentence string) string { // for our own sentences, in which members write times in UTC
 			return mail.LocalizeTimes(sentence, time.Local)
 		},

@@ -158,6 +158,7 @@ func (r *pageRequest) planMessage() (*action, error) {
 	const stops, final = "Delivery attempts will stop. Pending recipients will not receive the message.", "This cannot be undone."
 	var a action
 	var success string
+
 	op := r.pathOp()
 	switch op {
 	case ops.Retry:
@@ -189,6 +190,7 @@ func (r *pageRequest) planMessage() (*action, error) {
 	default:
 		return nil, errNoSuchPage
 	}
+
 	return &a, r.completeMessageAction(&a, op, api.MessageRequest{}, success)
 }
 

@@ -87,12 +87,14 @@ func (d *draft) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) boo
 	if exists {
 		c.before = old.Keys()
 	}
+
 	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
 	// Mail is delivered to the stored spelling, which may matter to the server.
 	if exists && !d.opts.KeepSpelling && old.Address != next.Address {
 		item.From += " address=" + old.Address
 		item.To += " address=" + next.Address
 	}
+
 	invalid := next.Validate()
 	if len(next.Aliases) > max(maxAliases, len(old.Aliases)) {
 		invalid = fmt.Errorf("too many aliases: the limit is %d; add the others as groups with this mailbox as their member", maxAliases)
@@ -296,6 +298,7 @@ func (d *draft) checkMemberships(written []api.AddressGroup, changed map[command
 	if len(groupsOf) == 0 {
 		return
 	}
+
 	search := func(g api.AddressGroup) {
 		for _, m := range g.Members {
 			k := directory.AddressKey(m)
@@ -313,6 +316,7 @@ func (d *draft) checkMemberships(written []api.AddressGroup, changed map[command
 	for _, g := range written {
 		search(g)
 	}
+
 	for _, k := range d.removedKeys {
 		if groups := groupsOf[k]; len(groups) > 0 {
 			names := mail.Truncate(strings.Join(groups, ", "), maxNameListBytes)

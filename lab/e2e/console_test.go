@@ -451,7 +451,8 @@ func (v *visitor) openTabs() {
 	v.t.Helper()
 	v.evaluate(`window.tabs = Array.from({ length: 8 }, () => window.open("./")); ""`)
 	v.eventually("all tabs are loaded", func() error {
-		if n := v.evaluate("String(tabs.filter(tab => tab.document.readyState === 'complete' && tab.document.querySelector('#headline')).length)"); n != "8" {
+		const isLoaded = "tab => tab.document.readyState === 'complete' && tab.document.querySelector('#headline')"
+		if n := v.evaluate("String(tabs.filter(" + isLoaded + ").length)"); n != "8" {
 			return errors.New("only " + n)
 		}
 		return nil

@@ -157,6 +157,7 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 	off := uint32(a.file.end) + uint32(len(a.writeBuf))
 	e := entry{Content: r.header.content, off: off}
 	b := r.buf
+
 	switch r.header.kind {
 	case kindChunk:
 		x := extent{segment: a.file.number, off: off, length: uint32(len(b.data()))}
@@ -175,10 +176,12 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 		e.segmentsBack = a.file.number - oldestSegment(r.writer.extents)
 		r.writer.hasEndRecord = true
 	}
+
 	r.header.length = uint32(len(b.data()))
 	r.header.dataSum = checksum(b.data())
 	r.header.syncedEnd = uint32(a.file.syncedEnd) // lets recovery distinguish corruption from a torn write
 	r.header.encode(b.record, a.file.marker, off)
+
 	// Count each blob once, at its last record.
 	if r.done != nil {
 		a.blobCount++
