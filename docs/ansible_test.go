@@ -34,7 +34,7 @@ var (
 // TestAnsibleTemplates checks that the playbook writes the same settings, in
 // the same order, as an admin who follows the manual recipes.
 func TestAnsibleTemplates(t *testing.T) {
-	recipes := read(t, "docs/install/second-server.md") + read(t, "docs/install/installers.md")
+	recipes := read(t, "docs/pair/services.md") + read(t, "docs/pair/installers.md")
 	templates, _ := filepath.Glob(ansibleRole + "templates/*") // the pattern is valid
 	for _, file := range templates {
 		name := strings.TrimPrefix(file, ansibleRole)
@@ -101,24 +101,22 @@ func stripComments(text string) (settings string) {
 
 // TestAnsibleEffort checks the published number of commands and files.
 func TestAnsibleEffort(t *testing.T) {
-	setup, _, _ := strings.Cut(read(t, "docs/install/ansible.md"), "\n## Replace a lost")
+	setup, _, _ := strings.Cut(read(t, "docs/pair/install.md"), "\n## Replace a lost")
 	var total effort
 	total.add(setup, 1)
 
 	want := fmt.Sprintf("%d commands and %d file", total.commands, total.files)
 	published := regexp.MustCompile(`\d+ commands and \d+ file\b`)
-	for _, name := range []string{"README.md", "docs/install/ansible.md"} {
-		if got := published.FindAllString(read(t, name), -1); !slices.Equal(got, []string{want}) {
-			t.Errorf("%s says %q, but the playbook takes %s", name, got, want)
-		}
+	if got := published.FindAllString(setup, -1); !slices.Equal(got, []string{want}) {
+		t.Errorf("the page says %q, but its steps take %s", got, want)
 	}
 }
 
 func TestAnsibleSettingsAreDocumented(t *testing.T) {
-	_, table, _ := strings.Cut(read(t, "docs/install/ansible.md"), "\n## Settings\n")
+	_, table, _ := strings.Cut(read(t, "docs/pair/install.md"), "\n## Settings\n")
 	for _, m := range regexp.MustCompile(`(?m)^(\w+):`).FindAllStringSubmatch(read(t, ansibleRole+"defaults/main.yml"), -1) {
 		if !strings.Contains(table, "`"+m[1]+"`") {
-			t.Errorf("docs/install/ansible.md doesn't describe %s", m[1])
+			t.Errorf("docs/pair/install.md doesn't describe %s", m[1])
 		}
 	}
 }

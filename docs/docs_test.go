@@ -109,8 +109,11 @@ func TestKeysAreDocumented(t *testing.T) {
 		config any
 		docs   []string
 	}{
-		{&config.Config{}, []string{"docs/reference/configuration.md", "docs/standalone/bootstrap.md", "docs/standalone/dovecot.md"}},
-		{&frontend.Config{}, []string{"docs/standalone/frontend.md"}},
+		{&config.Config{}, []string{
+			"docs/reference/configuration.md", "docs/queue/receiving.md", "docs/queue/sending.md", "docs/queue/recipients.md",
+			"docs/queue/install.md", "docs/queue/mailbox-servers.md", "docs/pair/without-postfix.md",
+		}},
+		{&frontend.Config{}, []string{"docs/queue/frontend.md"}},
 	} {
 		var all strings.Builder
 		for _, name := range c.docs {
@@ -120,7 +123,7 @@ func TestKeysAreDocumented(t *testing.T) {
 					continue
 				}
 				meta, err := toml.Decode(sample[1], c.config)
-				if err != nil || name == c.docs[0] && len(meta.Undecoded()) > 0 {
+				if err != nil || len(meta.Undecoded()) > 0 {
 					t.Errorf("%s: %v, unknown keys %v:\n%s", name, err, meta.Undecoded(), sample[1])
 				}
 			}
@@ -158,9 +161,9 @@ func TestPackagedConfiguration(t *testing.T) {
 	}
 }
 
-// The defaults shown in docs/reference/configuration.md must match the code.
+// The defaults that the samples show must match the code.
 func TestDefaultsAreDocumented(t *testing.T) {
-	text := read(t, "docs/reference/configuration.md")
+	text := read(t, "docs/reference/configuration.md") + read(t, "docs/queue/receiving.md")
 	defaults := config.Config{Name: "m1", Dir: "/var/lib/mailraft", Cluster: config.Cluster{Listen: "192.0.2.11:8025"}}
 	if err := defaults.Complete(); err != nil {
 		t.Fatal(err)
@@ -272,7 +275,7 @@ func TestReadmeQuotesTheBootstrapGuide(t *testing.T) {
 		t.Fatal("the README doesn't bootstrap a cluster")
 	}
 	for _, m := range commands {
-		if !strings.Contains(read(t, "docs/standalone/bootstrap.md"), "\n"+m[1]) {
+		if !strings.Contains(read(t, "docs/queue/install.md"), "\n"+m[1]) {
 			t.Errorf("the bootstrap guide doesn't run %q", m[1])
 		}
 	}

@@ -46,5 +46,5 @@ func TestHAProxyDocument(t *testing.T) {
 	if strings.Contains(text, "{{") {
 		t.Fatalf("%s has a new action; add its value to haproxyEdits:\n%s", template, text)
 	}
-	checkGenerated(t, "docs/standalone/dovecot.md", "```\n"+text+"```\n")
+	checkGenerated(t, "docs/pair/without-postfix.md", "```\n"+text+"```\n")
 }

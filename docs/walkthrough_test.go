@@ -10,7 +10,7 @@ import (
 
 var (
 	codeBlock  = regexp.MustCompile("(?ms)^```(\\w*)\n(.*?)^```")
-	recipeLink = regexp.MustCompile(`Follow \[([^]]+)\]\(second-server\.md#[\w-]+\) on (both servers|all three hosts)`)
+	recipeLink = regexp.MustCompile(`Follow \[([^]]+)\]\(services\.md#[\w-]+\) on (both servers|all three hosts)`)
 	hostsNamed = map[string]int{"both servers": 2, "all three hosts": 3}
 )
 
@@ -24,14 +24,14 @@ var subsectionHosts = map[string]int{
 // TestWalkthroughEffort checks the published number of commands and files
 // against the walkthrough and the recipes that it tells the reader to follow.
 func TestWalkthroughEffort(t *testing.T) {
-	setup, _, _ := strings.Cut(read(t, "docs/install/walkthrough.md"), "\n## Replace a server")
+	setup, _, _ := strings.Cut(read(t, "docs/pair/install-by-hand.md"), "\n## Replace a server")
 	var total effort
 	total.add(setup, 1)
 
 	for _, m := range recipeLink.FindAllStringSubmatch(setup, -1) {
-		_, recipe, found := strings.Cut(read(t, "docs/install/second-server.md"), "\n## "+m[1]+"\n")
+		_, recipe, found := strings.Cut(read(t, "docs/pair/services.md"), "\n## "+m[1]+"\n")
 		if !found {
-			t.Fatalf("docs/install/second-server.md has no recipe %q", m[1])
+			t.Fatalf("docs/pair/services.md has no recipe %q", m[1])
 		}
 		recipe, _, _ = strings.Cut(recipe, "\n## ")
 
@@ -51,10 +51,8 @@ func TestWalkthroughEffort(t *testing.T) {
 
 	want := fmt.Sprintf("%d commands and %d files", total.commands, total.files)
 	published := regexp.MustCompile(`\d+ commands and \d+ files`)
-	for _, name := range []string{"README.md", "docs/install/behind-postfix.md", "docs/install/walkthrough.md"} {
-		if got := published.FindAllString(read(t, name), -1); !slices.Equal(got, []string{want}) {
-			t.Errorf("%s says %q, but the walkthrough takes %s", name, got, want)
-		}
+	if got := published.FindAllString(setup, -1); !slices.Equal(got, []string{want}) {
+		t.Errorf("the page says %q, but its steps take %s", got, want)
 	}
 }
 

@@ -115,7 +115,7 @@ func (h *testBoundary) expectAwaitingSettings(i int) {
 
 // documentedSettings returns the guide's example, changed to deliver to h's Maildir.
 func (h *testBoundary) documentedSettings() string {
-	page, err := os.ReadFile("../docs/operations/cluster.md")
+	page, err := os.ReadFile("../docs/queue/settings.md")
 	if err != nil {
 		h.t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 // pairVoters is the number of voters in a pair: two servers and a witness.
 const pairVoters = 3
 
-const rejoinGuide = `"Rejoin hosts that come back" in docs/operations/disaster-recovery.md`
+const rejoinGuide = `"Rejoin hosts that come back" in docs/queue/recovery.md`
 
 // isPairServer reports whether the local member runs on one of a pair of
 // mailbox servers.

@@ -268,7 +268,7 @@ func (e *evaluator) evaluateWipedMailboxes(d *api.Database) {
 		extent:   d.WipedMailboxes,
 		text:     fmt.Sprintf("%s; mailboxes affected: %d", key, d.WipedMailboxes),
 		headline: fmt.Sprintf("Some mailboxes in %s have lost most or all of their mail on both servers. "+
-			`Restore them from a backup; see "Mail is gone from both servers" in docs/operations/restore-mail.md.`, d.Name),
+			`Restore them from a backup; see "Mail is gone from both servers" in docs/pair/restore-mail.md.`, d.Name),
 		fixes: []fix{advise("List the mailboxes on either mailbox server", "mailraft dovecot quarantine")},
 		lastResort: []fix{
 			advise("If the mail can't be restored, or was deleted on purpose, accept the loss", "mailraft dovecot accept-loss", "USER"),

@@ -26,7 +26,7 @@ func boundaryRecoverCommand() *cli.Command {
 			`Stop the member first. The command shows what may be lost and makes no changes without --confirm.
 If more than one member survived, run it with --dry-run on each. `+
 			`Choose the member whose log ends at the highest term, or at the highest entry if the terms are equal.
-All other members must rejoin, including any that survived. See docs/operations/disaster-recovery.md for the full procedure.`,
+All other members must rejoin, including any that survived. See docs/queue/recovery.md for the full procedure.`,
 		surviveHangup(withMemberConfig(recoverBoundary)),
 		append(changeFlags(), configFlag(),
 			confirmFlag("cluster", "any mail and changes missing from this member will be lost"),

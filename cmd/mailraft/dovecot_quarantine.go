@@ -151,7 +151,7 @@ func printRemovedMailboxes(c *cli.Context, mailboxes []replication.RemovedMailbo
 
 	if slices.ContainsFunc(mailboxes, func(m replication.RemovedMailbox) bool { return m.IsKept }) {
 		fmt.Fprintln(table, "\nAn archive without a date may have the only copy of mail that was lost before the account was disabled.\n"+
-			`To restore it, see "Restore a removed user's mail" in docs/operations/routine-tasks.md.`+"\n"+
+			`To restore it, see "Restore a removed user's mail" in docs/pair/routine.md.`+"\n"+
 			"To delete it, run: mailraft dovecot accept-loss --removed USER")
 	}
 	return table.Flush()

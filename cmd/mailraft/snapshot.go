@@ -46,7 +46,7 @@ func snapshotCommand() *cli.Command {
 				"The other members must join with new tokens or a new join secret, and empty data directories.\n"+
 				"Delivery is suspended until you run \"mailraft queue resume --all\", "+
 				"because mail delivered since the backup would be delivered again. "+
-				"See docs/operations/disaster-recovery.md for the full procedure.",
+				"See docs/queue/recovery.md for the full procedure.",
 			surviveHangup(sessionAction(oneArgument, restoreBackup)),
 			configFlag(),
 			quiet,

@@ -34,7 +34,7 @@ var commandSynonyms = map[string][]string{
 	"thaw":       {"message resume", "queue resume"},
 	"verify":     {"database verify", "disk check", "user test-password"},
 
-	// Exchange cmdlets, as listed in docs/standalone/migrate-from-exchange.md.
+	// Exchange cmdlets, as listed in docs/queue/from-exchange.md.
 	"add-resubmitrequest":           {"resubmit add"},
 	"export-message":                {"message export"},
 	"get-mailboxdatabasecopystatus": {"database list"},

@@ -9,13 +9,13 @@ import (
 )
 
 func TestEachDocumentedCmdletSuggestsItsCommand(t *testing.T) {
-	text, err := os.ReadFile("../../docs/standalone/migrate-from-exchange.md")
+	text, err := os.ReadFile("../../docs/queue/from-exchange.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	rows := regexp.MustCompile("(?m)^\\| (`.*) \\| `(mailraft \\w+).*$").FindAllStringSubmatch(string(text), -1)
 	if len(rows) == 0 {
-		t.Fatal("docs/standalone/migrate-from-exchange.md has no table of cmdlets")
+		t.Fatal("docs/queue/from-exchange.md has no table of cmdlets")
 	}
 	for _, row := range rows {
 		for _, cmdlet := range regexp.MustCompile("`([A-Z][a-z]+-[A-Z]\\w+)").FindAllStringSubmatch(row[1], -1) {

@@ -1,4 +1,4 @@
-# See docs/standalone/kubernetes.md. You need to set image.repository, and smarthost or lmtp.
+# See docs/queue/kubernetes.md. You need to set image.repository, and smarthost or lmtp.
 
 image:
   repository: mailraft
@@ -45,7 +45,7 @@ smarthost:
     clientID: ""
     scope: ""
   clientCertSecret: "" # keys "tls.crt", "tls.key" and optionally "host": a TLS client certificate, with or without user
-  # More settings for this next hop, in the format of "mailraft directory export". See docs/standalone/relay.md.
+  # More settings for this next hop, in the format of "mailraft directory export". See docs/queue/relay.md.
   settings: {} # such as {rate: 10/1s, connections_max: 6, remove_headers: [Received], add_headers: ["X-Stream: shop"]}
 
 # Keys that sign relayed mail, if its From address is in its application's senders or is rewriteSender.
@@ -65,7 +65,7 @@ lmtp:
   verify: true
 
 # Applications, and more routes and parameters, in the format of "mailraft directory export". Lists are added to
-# the chart's. See docs/standalone/applications.md.
+# the chart's. See docs/queue/applications.md.
 # Without a mailbox server, parameters.safety-net-hold-time defaults to 1h, so you can only resubmit the last
 # hour's relayed mail. Raise it to 1d if storage.size has room for a day's mail.
 settings: {} # such as {applications: [{name: shop, senders: ["@example.org"], webhook: shop}]}

@@ -84,7 +84,7 @@ elif [ -z "$other_service" ]; then
 		To join a cluster, use the command printed by "init", or by "mailraft boundary token" on a member:
 		  mailraft boundary join ADDRESS:8025
 		To let three hosts form a cluster from one configuration file instead, see:
-		  /usr/share/doc/mailraft/docs/standalone/bootstrap.md
+		  /usr/share/doc/mailraft/docs/queue/install.md
 		To set up a Dovecot mailbox server:
 		  mailraft dovecot setup --help
 	END

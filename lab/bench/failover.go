@@ -287,7 +287,7 @@ const failoverText = `
 
 The first three rows show how long the cluster takes to recover after its leader is killed with ´kill -9´. Each is the median ` +
 	`of %d runs, with ´shadow-resubmit-time-span´ set to %s. For recovery times after other failures, see ` +
-	`[Guarantees](../reference/guarantees.md).
+	`[Guarantees](../queue/guarantees.md).
 
 | Measurement | Time |
 |---|--:|

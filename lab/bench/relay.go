@@ -2,7 +2,7 @@ package bench
 
 // This file defines the relay workloads, in which applications log in and their
 // mail goes to a smart host, and sets up the systems for them. mailraft is
-// configured as in docs/standalone/relay.md.
+// configured as in docs/queue/relay.md.
 
 import (
 	"context"

@@ -48,7 +48,7 @@ func (r report) relaySection() string {
 const (
 	relayHeading = "\n## Relaying\n"
 	relayText    = `
-In these workloads, applications log in to a [relay](../standalone/relay.md) and send 10 KB messages, which go on to a smart host ` +
+In these workloads, applications log in to a [relay](../queue/relay.md) and send 10 KB messages, which go on to a smart host ` +
 		`with a round trip of %s. Postfix checks passwords through Dovecot, and runs in two configurations:
 
 - **Same hash** has mailraft's argon2id password hash and the default delivery settings, so it opens a connection to the smart ` +

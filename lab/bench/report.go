@@ -290,7 +290,7 @@ The first two workloads use 50 concurrent sessions and are CPU-bound. With reali
 		`tracking record. To collect CPU profiles, run ´mailraft-lab bench life --profiles DIR´.
 
 CPU time and write amplification (bytes written per byte of mail) are totals for all three members. They include writing the ` +
-		`tracking record and expiring the message from the [Safety Net](../operations/safety-net.md), where delivered mail is ` +
+		`tracking record and expiring the message from the [Safety Net](../queue/safety-net.md), where delivered mail is ` +
 		`retained. For latency, a ratio above 1 means that mailraft is slower.
 
 `

@@ -32,7 +32,7 @@ const (
 	receiverAddr    = "127.0.0.1:8080" // as in the guide; the test has its own network namespace
 )
 
-// An applicationSite is a relay whose administrator follows docs/standalone/applications.md.
+// An applicationSite is a relay whose administrator follows docs/queue/applications.md.
 type applicationSite struct {
 	*relaySite
 	manual    *page.Page
@@ -93,7 +93,7 @@ func (s *applicationSite) install() {
 	s.installRelay()
 	runCommand(s.t, "ip", "addr", "add", stagingClient+"/32", "dev", "lo")
 
-	s.manual = page.Read(s.t, "standalone/applications").Replace("-g mailraft", "-g root", "198.51.100.25", mailboxHost)
+	s.manual = page.Read(s.t, "queue/applications").Replace("-g mailraft", "-g root", "198.51.100.25", mailboxHost)
 	s.follow("Declare an application")
 }
 

@@ -15,7 +15,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// TestContainers follows docs/standalone/containers.md to form a cluster from
+// TestContainers follows docs/queue/containers.md to form a cluster from
 // one file on three Podman hosts. It kills a container that has queued mail,
 // then replaces it as an upgrade would. Another container loses its volume, and
 // a fourth host is added, removed and readmitted.
@@ -69,7 +69,7 @@ func TestContainers(t *testing.T) {
 const inContainer = "docker compose exec mailraft "
 
 func readContainerGuide(t *testing.T) *page.Page {
-	return page.Read(t, "standalone/containers", "standalone/bootstrap").Replace(
+	return page.Read(t, "queue/containers", "queue/install", "queue/members").Replace(
 		"192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1), "192.0.2.13", hostAddr(2), "192.0.2.14", hostAddr(3))
 }
 

@@ -20,7 +20,7 @@ import (
 // cyrus is a host running Debian's Cyrus packages. They can't be installed
 // alongside Dovecot, so the host has its own namespaces, with the unpacked
 // packages overlaid on /etc, /usr and /var. The paths and ports in
-// docs/standalone/cyrus.md work there unchanged.
+// docs/queue/cyrus.md work there unchanged.
 type cyrus struct {
 	b      *boundary
 	name   string // hostname

@@ -19,7 +19,7 @@ import (
 )
 
 // TestCyrus sets up two Cyrus servers using the files and commands in
-// docs/standalone/cyrus.md. It kills the first while the replica is lagging,
+// docs/queue/cyrus.md. It kills the first while the replica is lagging,
 // brings it back as the replica, then kills the second. Neither failover may
 // lose or duplicate mail, or repeat a vacation reply.
 func TestCyrus(t *testing.T) {
@@ -46,7 +46,7 @@ func TestCyrus(t *testing.T) {
 	s.CheckComplete("")
 }
 
-// cyrusSite holds the guide (docs/standalone/cyrus.md), the servers built from
+// cyrusSite holds the guide (docs/queue/cyrus.md), the servers built from
 // it and the mail that users should have.
 type cyrusSite struct {
 	*page.Page
@@ -81,7 +81,7 @@ func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 	writeText(t, dir+"/imap-password", cyrusPassword+"\n", 0o600)
 	changes := []string{"DB1", "DB2", "8025", "2527", "8125", "2526", "slack 10m", "slack " + cyrusSlack.String(), "/etc/mailraft", dir}
 	outside := startSinkAt(t, net.JoinHostPort(mailboxHost, "0"))
-	s := &cyrusSite{Page: page.Read(t, "standalone/cyrus").Replace(changes...), outside: outside, deleted: map[int]bool{}}
+	s := &cyrusSite{Page: page.Read(t, "queue/cyrus").Replace(changes...), outside: outside, deleted: map[int]bool{}}
 	for i := range cyrusUsers {
 		s.users = append(s.users, fmt.Sprintf("user%d@example.org", i))
 	}
@@ -106,7 +106,7 @@ func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 		c.run(fmt.Sprintf("echo %s | mailraft boundary enroll --name %s --token - mx1.example.org:2527", token, c.name))
 	}
 	s.play(s.Block("mailraft database add"))
-	startHAProxy(t, dir, debianDefaults+page.Read(t, "standalone/dovecot").Replace(changes...).Block("listen imap"))
+	startHAProxy(t, dir, debianDefaults+page.Read(t, "pair/without-postfix").Replace(changes...).Block("listen imap"))
 	return s
 }
 

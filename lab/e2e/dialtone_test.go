@@ -26,13 +26,13 @@ type dialTone struct {
 }
 
 // TestDialTone follows "Both mailbox servers are down" in
-// docs/operations/failover.md. The empty server must receive all mail. The pair
+// docs/pair/recovery.md. The empty server must receive all mail. The pair
 // must then receive the mail from the outage, even though it synced and
 // reported before being reactivated.
 func TestDialTone(t *testing.T) {
 	t.Parallel()
 	s := startDialTone(t)
-	blocks := page.Read(t, "operations/failover").Replace("DB1", "DB2", "mbx3.example.org:24", s.mbx3.lmtp, "/srv/mbx3", s.mbx3.dir+"/mail").
+	blocks := page.Read(t, "pair/recovery").Replace("DB1", "DB2", "mbx3.example.org:24", s.mbx3.lmtp, "/srv/mbx3", s.mbx3.dir+"/mail").
 		Section("Both mailbox servers are down")
 	if len(blocks) != 4 {
 		t.Fatalf("the section has %d code blocks", len(blocks))

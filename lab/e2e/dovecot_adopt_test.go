@@ -162,7 +162,7 @@ plugin {
 `
 
 // This test follows "Replace the Dovecot replicator" in
-// docs/standalone/dovecot.md while a user keeps working.
+// docs/pair/dovecot.md while a user keeps working.
 func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {

@@ -12,7 +12,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// These tests cover the parts of docs/install/plugins.md that only apply to a pair.
+// These tests cover the parts of docs/pair/plugins.md that only apply to a pair.
 
 func TestDovecotPairDoesNotAdvertiseQResync(t *testing.T) {
 	sites := map[string]pluginSite{"quota": {plugins: "quota", imapPlugins: "imap_quota"}}
@@ -252,7 +252,7 @@ func TestDovecotPairSuspendsAMergeThatMultipliesMail(t *testing.T) {
 	}
 
 	a.decideWithService(b, "recover", "ann")
-	guide := page.Read(t, "operations/restore-mail").Replace("anna@example.org", "ann", "doveadm deduplicate", doveadm+" deduplicate")
+	guide := page.Read(t, "pair/restore-mail").Replace("anna@example.org", "ann", "doveadm deduplicate", doveadm+" deduplicate")
 	a.run("sh", "-ec", guide.Block(" deduplicate "))
 	a.mustSync(b)
 	a.expectVisible("1 Project", "2 INBOX")

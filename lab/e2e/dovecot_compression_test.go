@@ -38,7 +38,7 @@ func TestDovecotPluginsMustMatchAtSetup(t *testing.T) {
 	startForSelfTest(t, "", compressIn("imap")+compressIn("pop3")+compressIn("doveadm"), "").mustSetUp()
 }
 
-// This test follows "Rebuild unreadable replicas" in docs/install/plugins.md.
+// This test follows "Rebuild unreadable replicas" in docs/pair/plugins.md.
 func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"maildir", "mdbox"} {
@@ -67,7 +67,7 @@ func TestDovecotPluginsThatStopMatchingStopReplication(t *testing.T) {
 			}
 
 			config := " " + s.a.config() + " "
-			guide := page.Read(t, "install/plugins").Replace("2026-10-01", time.Now().AddDate(0, 0, -1).Format(time.DateOnly),
+			guide := page.Read(t, "pair/plugins").Replace("2026-10-01", time.Now().AddDate(0, 0, -1).Format(time.DateOnly),
 				"doveadm ", "doveadm -c"+config, "mailraft dovecot reseed ", exe+" dovecot reseed --dovecot-config"+config)
 			out, _ := s.a.command("sh", "-c", guide.Section("Rebuild unreadable replicas")[0]).CombinedOutput() // fails for the alias
 			if !strings.Contains(string(out), bobAddress+": reseed scheduled") {
@@ -136,7 +136,7 @@ func (s *exceptionSite) awaitMismatch(role string) {
 	s.eventually("status reports the mismatch", func() error {
 		out, _ := s.a.command(exe, "status", "--socket", s.Members[0].Socket).CombinedOutput()
 		text := strings.Join(strings.Fields(string(out)), " ")
-		if !strings.Contains(text, want) || !strings.Contains(text, `"Rebuild unreadable replicas" in docs/install/plugins.md`) {
+		if !strings.Contains(text, want) || !strings.Contains(text, `"Rebuild unreadable replicas" in docs/pair/plugins.md`) {
 			return fmt.Errorf("%w: %s", errNotYet, out)
 		}
 		return nil

@@ -122,7 +122,7 @@ func (d syncPeer) expectIntact(want int) {
 // followConflictGuide runs one of the guide's code blocks and returns its output.
 func (d syncPeer) followConflictGuide(block int) string {
 	d.t.Helper()
-	script := page.Read(d.t, "operations/restore-mail").
+	script := page.Read(d.t, "pair/restore-mail").
 		Replace("/var/vmail/anna@example.org", d.home("ann"), "anna@example.org", "ann").
 		Section("Messages differ between the servers")[block]
 	script = regexp.MustCompile(`mailraft dovecot \S+`).ReplaceAllStringFunc(script, func(command string) string {

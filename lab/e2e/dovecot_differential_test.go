@@ -17,7 +17,7 @@ import (
 // TestDovecotBehavesTheSameAfterSetup runs one session before setup and the same
 // session, as another user, afterwards. The responses, folder contents, script
 // invocations and logged errors must match, apart from the differences that
-// docs/install/plugins.md lists.
+// docs/pair/plugins.md lists.
 func TestDovecotBehavesTheSameAfterSetup(t *testing.T) {
 	t.Parallel()
 	for name, site := range pluginSites() {
@@ -37,7 +37,7 @@ func TestDovecotBehavesTheSameAfterSetup(t *testing.T) {
 				t.Errorf("setup changed the session:\n%s", hosttest.Diff(before, after))
 			}
 
-			options := strings.Fields(byVersion("-o plugin/fts=", "")) // see "Virtual folders" in docs/install/plugins.md
+			options := strings.Fields(byVersion("-o plugin/fts=", "")) // see "Virtual folders" in docs/pair/plugins.md
 			if d.doveadm("", append(options, "search", "-u", "bob", "mailbox", site.prefix+"Expunged", "subject", "m03")...) == "" {
 				t.Error("no deleted mail was retained")
 			}

@@ -370,7 +370,7 @@ func (s lockedSite) expectDeletedMailStaysDeleted(d syncPeer) {
 }
 
 // restoreMessage restores message 2 using the commands in
-// docs/operations/restore-mail.md. The first attempt is made while the mailbox
+// docs/pair/restore-mail.md. The first attempt is made while the mailbox
 // is full.
 func (s lockedSite) restoreMessage(d syncPeer) {
 	d.t.Helper()
@@ -381,7 +381,7 @@ func (s lockedSite) restoreMessage(d syncPeer) {
 		d.mustSync(passive)
 	}
 
-	block := page.Read(d.t, "operations/restore-mail").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ", "invoice", "2",
+	block := page.Read(d.t, "pair/restore-mail").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ", "invoice", "2",
 		"Expunged", s.expand("~Expunged")).Section("Restore a deleted message")[0]
 	commands := strings.Split(block, "\n")[1:]
 	uid := regexp.MustCompile(`uid:? \d+`)

@@ -413,7 +413,7 @@ func (d syncPeer) mustDecide(command string, args ...string) string {
 // returns their output.
 func (d syncPeer) followGuide(command string) (out string) {
 	d.t.Helper()
-	blocks := page.Read(d.t, "operations/restore-mail").Replace("anna@example.org", "ann").Section("Repair a damaged mailbox")
+	blocks := page.Read(d.t, "pair/restore-mail").Replace("anna@example.org", "ann").Section("Repair a damaged mailbox")
 	for line := range strings.Lines(strings.Join(blocks, "")) {
 		if args, isExample := strings.CutPrefix(line, "mailraft dovecot "+command); isExample {
 			out += d.mustDecide(command, strings.Fields(args)...)

@@ -30,7 +30,7 @@ var (
 // TestPairUnderRandomFaults injects faults into both servers of a real Dovecot
 // pair while users are active and replication is running. After each fault, its
 // only intervention is to recover the mailboxes listed by "mailraft dovecot
-// quarantine". It then checks the guarantees in docs/operations/failover.md:
+// quarantine". It then checks the guarantees in docs/pair/failover.md:
 //
 //   - Any message that an undamaged server or the Safety Net had is in a folder
 //     on both servers, unless a user deleted it.

@@ -130,7 +130,7 @@ func (s *exceptionSite) importFormerMail(format, path string) {
 	copied := filepath.Join(s.a.dir, "former")
 	runCommand(s.t, "cp", "-a", path, copied)
 
-	command := page.Read(s.t, "operations/routine-tasks").Replace("anna@example.org", annAddress, "maildir:/var/tmp/former", format+":"+copied,
+	command := page.Read(s.t, "pair/routine").Replace("anna@example.org", annAddress, "maildir:/var/tmp/former", format+":"+copied,
 		"doveadm import", "doveadm -c "+s.a.config()+" import").Section("Remove a user")[0]
 	s.a.run("sh", "-ec", command)
 }

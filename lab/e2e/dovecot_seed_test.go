@@ -94,7 +94,7 @@ func TestDovecotSyncDoesNotRetransmitMovedMail(t *testing.T) {
 }
 
 // This test follows "Seed large Maildirs with rsync" in
-// docs/install/behind-postfix.md while a user keeps working.
+// docs/pair/host-setup.md while a user keeps working.
 func TestDovecotSyncAdoptsFilesCopiedByRsync(t *testing.T) {
 	t.Parallel()
 	start := func() syncPeer {
@@ -109,7 +109,7 @@ func TestDovecotSyncAdoptsFilesCopiedByRsync(t *testing.T) {
 	a.writeOldMail(".Unopened", "1.old", "Subject: 20\n\ntext\n")
 	a.markUsed()
 
-	guide := page.Read(t, "install/behind-postfix").Replace("mbx2:/var/vmail", b.dir+"/mail", "/var/vmail", a.dir+"/mail",
+	guide := page.Read(t, "pair/host-setup").Replace("mbx2:/var/vmail", b.dir+"/mail", "/var/vmail", a.dir+"/mail",
 		"doveadm ", "doveadm -c "+a.config()+" ")
 	prepare, copyFiles, _ := strings.Cut(guide.Section("Seed large Maildirs with rsync")[0], "\n")
 	a.run("sh", "-ec", prepare)

@@ -222,13 +222,13 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	}
 }
 
-// This test runs the command under "Convert mbox" in docs/standalone/dovecot.md.
+// This test runs the command under "Convert mbox" in docs/pair/dovecot.md.
 func TestDovecotSetupAcceptsConvertedMbox(t *testing.T) {
 	t.Parallel()
 	const namespace = "namespace inbox {\n inbox = yes\n separator = /\n}\n"
 	d := startWithSettings(t, namespace+"mail_location = mbox:~/mail\n")
 	d.deliver("ann", "Subject: from the mbox\r\n\r\nbody\r\n")
-	block := page.Read(t, "standalone/dovecot").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ").Section("Convert mbox")[0]
+	block := page.Read(t, "pair/dovecot").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ").Section("Convert mbox")[0]
 	runCommand(t, "bash", "-ec", block)
 	writeText(t, d.dir+"/etc/local.conf", namespace+"mail_location = maildir:~/Maildir\n", 0o644)
 	d.mustSetUp("--doveadm-port", portOfAddress(d.sync))

@@ -63,7 +63,7 @@ func TestDovecotSyncWipeEndsWithAnImport(t *testing.T) {
 			a.mustSync(b)
 			a.expectQuarantine(wipedRow)
 
-			command := page.Read(t, "operations/restore-mail").Replace("anna@example.org", "ann",
+			command := page.Read(t, "pair/restore-mail").Replace("anna@example.org", "ann",
 				"maildir:/var/tmp/backup", format+":"+a.dir+"/backup/Maildir",
 				"doveadm import", "doveadm -c "+a.config()+" import").Section("Mail is gone from both servers")[0]
 			a.run("sh", "-ec", command)

@@ -21,7 +21,7 @@ import (
 )
 
 // HAProxy runs in front of two Dovecots, configured as in
-// docs/standalone/dovecot.md. Whatever happens to the members, IMAP sessions
+// docs/pair/without-postfix.md. Whatever happens to the members, IMAP sessions
 // must stay open and users must never reach the passive copy. After each
 // activation, users must be routed to the new active copy.
 func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
@@ -110,7 +110,7 @@ func checkActiveCopyIsUnknown(t *testing.T, m *loopback.Member) {
 	}
 }
 
-// imapProxy is an HAProxy configured as in docs/standalone/dovecot.md, along
+// imapProxy is an HAProxy configured as in docs/pair/without-postfix.md, along
 // with a user who keeps a session open through it.
 type imapProxy struct {
 	b       *boundary
@@ -137,7 +137,7 @@ defaults
 
 func newIMAPProxy(b *boundary, first, second *dovecot) *imapProxy {
 	b.t.Helper()
-	text := page.Read(b.t, "standalone/dovecot").Replace("DB1", "DB2", "mbx1.example.org", first.imap,
+	text := page.Read(b.t, "pair/without-postfix").Replace("DB1", "DB2", "mbx1.example.org", first.imap,
 		"server b mbx2.example.org\n", "server b "+second.imap+"\nserver c "+freePort(b.t)+"\n", // copy c does not exist yet
 		"mx1.example.org:8125", b.Members[0].HTTP, "mx2.example.org:8125", b.Members[1].HTTP, "mx3.example.org:8125", b.Members[2].HTTP,
 	).Block("listen imap")

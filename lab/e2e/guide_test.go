@@ -34,8 +34,7 @@ type guide struct {
 
 func readGuide(t *testing.T, mailboxServer string) *guide {
 	t.Helper()
-	g := &guide{t: t, Page: page.Read(t, "install/package", "standalone/bootstrap", "operations/monitoring", "operations/queue",
-		"operations/upgrades", "operations/cluster", "operations/disaster-recovery", "standalone/containers").Replace(
+	g := &guide{t: t, Page: page.Read(t, "queue/install", "queue/recovery", "queue/members", "queue/upgrades", "queue/disk-space").Replace(
 		"mbx1.example.org:24", mailboxServer, "192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1))}
 	for i := range 3 {
 		g.newHost(i)
@@ -397,8 +396,8 @@ func retry(t *testing.T, f func() error) {
 // TestGuideIsComplete checks that every cluster runbook is exercised by a test.
 func TestGuideIsComplete(t *testing.T) {
 	var text []byte
-	for _, name := range []string{"cluster", "disaster-recovery", "upgrades"} {
-		runbooks, err := os.ReadFile("../../docs/operations/" + name + ".md")
+	for _, name := range []string{"members", "recovery", "upgrades"} {
+		runbooks, err := os.ReadFile("../../docs/queue/" + name + ".md")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -412,11 +411,10 @@ func TestGuideIsComplete(t *testing.T) {
 	}
 	source := string(install) + string(operate)
 	// Other tests use the commands in these sections.
-	reference := []string{"Reboot or update a mailbox server", "Import addresses", "Restart all members", "Upgrade mailraft",
-		"Back up and restore the cluster", "Salvage mail from an old data directory",
-		"Use the command line from another host", "Rotate the certificate authority", "Replace a member whose state has diverged",
-		"A pair has lost two hosts", "Rejoin hosts that come back", "Two restored hosts reject the intact one",
-		"Route a domain to another server", "Declare the settings in a file"}
+	reference := []string{"Restart all members", "Upgrade mailraft", "Back up and restore the cluster",
+		"Salvage mail from an old data directory", "Use the command line from another host", "Rotate the certificate authority",
+		"Replace a member whose state has diverged", "Rejoin hosts that come back", "Two restored hosts reject the intact one",
+		"Replace a lost disk", "Scale up", "Scale down", "Readmit a removed member", "Add or remove a shard", "Connect two clusters"}
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {

@@ -21,7 +21,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// The frontend and HAProxy, configured as in docs/standalone/frontend.md, must
+// The frontend and HAProxy, configured as in docs/queue/frontend.md, must
 // behave the same: members see the client's address, and a drained member gets
 // no new connections.
 func TestHAProxy(t *testing.T) {
@@ -33,7 +33,7 @@ func TestHAProxy(t *testing.T) {
 		_, health, _ := net.SplitHostPort(m.HTTP)
 		replacements = append(replacements, fmt.Sprintf("10.0.0.1%d:25 port 8125", i+1), m.ProxiedSMTP+" port "+health)
 	}
-	startHAProxy(t, t.TempDir(), page.Read(t, "standalone/frontend").Replace(replacements...).Block("httpchk"))
+	startHAProxy(t, t.TempDir(), page.Read(t, "queue/frontend").Replace(replacements...).Block("httpchk"))
 	out := startSink(t)
 	b.cli("directory", "domain", "add", "partner.test", "--next-hop", "smtp://"+out.addr)
 	b.cli("boundary", "drain", "m1")
@@ -71,8 +71,8 @@ func TestHAProxyDropsHalfClosedConnectionsWithoutLosingData(t *testing.T) {
 
 	for name, config := range map[string]string{
 		"installed": string(installed),
-		"dovecot":   page.Read(t, "standalone/dovecot").Block("httpchk"),
-		"frontend":  page.Read(t, "standalone/frontend").Block("httpchk"),
+		"dovecot":   page.Read(t, "pair/without-postfix").Block("httpchk"),
+		"frontend":  page.Read(t, "queue/frontend").Block("httpchk"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

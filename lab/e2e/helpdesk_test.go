@@ -28,7 +28,7 @@ import (
 
 // A helpdesk user logs in through nginx from a phone, finds a message and
 // resubmits it. The commands and configuration come from
-// docs/operations/console.md. This test emulates systemd; lab/hosts runs the
+// docs/queue/console.md. This test emulates systemd; lab/hosts runs the
 // same commands with the real thing.
 func TestHelpdesk(t *testing.T) {
 	if os.Getuid() != 0 {
@@ -161,7 +161,7 @@ func (b *boundary) startHelpdesk() string {
 	b.t.Cleanup(func() { os.RemoveAll(dir) })
 	address := freePort(b.t)
 	paths := []string{"/etc/mailraft", dir, "/etc/nginx", dir, "/run/mailraft-console", dir, "/var/lib", dir}
-	p := page.Read(b.t, "operations/console").Replace(paths...).Replace("listen 443", "listen "+address, "passwd -6", "passwd -6 secret",
+	p := page.Read(b.t, "queue/console").Replace(paths...).Replace("listen 443", "listen "+address, "passwd -6", "passwd -6 secret",
 		"192.0.2.11:8025", b.clusterAddr(b.Members[0]), "192.0.2.12:8025", b.clusterAddr(b.Members[1]))
 	setup := exec.Command("bash", "-c", helpdeskStubs+p.Block("--role helpdesk"))
 	setup.Dir = dir

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// The commands in docs/standalone/bootstrap.md must create a cluster that
-// delivers mail, and those in docs/operations/disaster-recovery.md must replace
+// The commands in docs/queue/install.md must create a cluster that
+// delivers mail, and those in docs/queue/recovery.md must replace
 // a member that has lost its disk.
 func TestInstallGuide(t *testing.T) {
 	t.Parallel()
@@ -31,7 +31,7 @@ func TestInstallGuide(t *testing.T) {
 }
 
 // install creates a cluster on the first n hosts by following
-// docs/standalone/bootstrap.md.
+// docs/queue/install.md.
 func (g *guide) install(n int) {
 	g.t.Helper()
 	g.hosts[0].run(g.Block("mailraft boundary init"), nil)

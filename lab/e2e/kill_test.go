@@ -91,7 +91,7 @@ func TestFrozenMember(t *testing.T) {
 
 // Twenty leaders in a row are killed under load, and the test logs how long it
 // takes for mail to be accepted again. When comparing this with
-// docs/reference/guarantees.md, bear in mind that other tests run concurrently.
+// docs/queue/guarantees.md, bear in mind that other tests run concurrently.
 func TestTwentyLeadersKilled(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)

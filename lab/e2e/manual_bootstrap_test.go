@@ -13,7 +13,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// TestThreeMembersStartedManually follows docs/standalone/bootstrap.md to start
+// TestThreeMembersStartedManually follows docs/queue/install.md to start
 // three members on one machine, and checks that each accepts mail.
 func TestThreeMembersStartedManually(t *testing.T) {
 	t.Parallel()
@@ -28,7 +28,7 @@ done
 until [ "$(ls mail/example.test/alice/new | wc -l)" -ge 3 ] && mailraft check; do sleep 1; done
 kill %1 %2 %3
 wait`
-	block := page.Read(t, "standalone/bootstrap").Section("Try three members on one machine")[0]
+	block := page.Read(t, "queue/install").Section("Try three members on one machine")[0]
 	out, err := newNewcomer(t).shell(block + check).CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {

@@ -137,7 +137,7 @@ func protocolCases() (cases []protocolCase) {
 // allowDifferences returns what mailraft should do with the messages, given what
 // Postfix did, and whether the filters should get the same commands. Keep it in
 // step with "Differences from Postfix's milter support" in
-// docs/reference/configuration.md.
+// docs/queue/receiving.md.
 func (c protocolCase) allowDifferences(theirs [2]string) (ours [2]string, hasSameCommands bool) {
 	const (
 		first  = "delivered first@client.test [x@far.test y@far.test] unchanged"

@@ -29,8 +29,8 @@ func startGuide(t *testing.T, n int) (*guide, *hosts) {
 	return g, net
 }
 
-// This test runs the procedures in docs/operations/cluster.md and
-// docs/operations/disaster-recovery.md for drained, partitioned, moved and
+// This test runs the procedures in docs/queue/members.md and
+// docs/queue/recovery.md for drained, partitioned, moved and
 // rolled-back members.
 func TestOperateMembers(t *testing.T) {
 	t.Parallel()
@@ -172,8 +172,8 @@ func playWrongCertificate(h *guideHost) {
 	h.run(strings.Join(h.Section(heading), ""), nil)
 }
 
-// This test runs the procedures in docs/operations/cluster.md and
-// docs/operations/disaster-recovery.md for removed, lost and recovered members.
+// This test runs the procedures in docs/queue/members.md and
+// docs/queue/recovery.md for removed, lost and recovered members.
 func TestOperateLostMembers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {

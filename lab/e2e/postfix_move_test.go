@@ -15,7 +15,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// migration runs the commands in docs/standalone/migrate-from-postfix.md
+// migration runs the commands in docs/queue/from-postfix.md
 // against a private Postfix, changing only addresses and paths.
 type migration struct {
 	*page.Page
@@ -26,7 +26,7 @@ type migration struct {
 
 func newMigration(t *testing.T, edit func(p *page.Page, member string) string) *migration {
 	t.Helper()
-	m := &migration{t: t, Page: page.Read(t, "standalone/migrate-from-postfix"), old: newNextHop(t)}
+	m := &migration{t: t, Page: page.Read(t, "queue/from-postfix"), old: newNextHop(t)}
 	m.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(_ int, text string) string { return edit(m.Page, text) }})
 	host, port, err := net.SplitHostPort(m.Members[1].SMTP)
 	if err != nil {

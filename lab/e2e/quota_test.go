@@ -15,7 +15,7 @@ import (
 )
 
 // TestFullMailbox runs the commands under "A mailbox is full" in
-// docs/operations/routine-tasks.md against a real Dovecot.
+// docs/queue/missing-mail.md against a real Dovecot.
 func TestFullMailbox(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, map[string]string{"retry-schedule": "1h", "shadow-resubmit-time-span": "10m"})
@@ -60,7 +60,7 @@ func TestFullMailbox(t *testing.T) {
 			return nil
 		})
 	}
-	guide := page.Read(t, "operations/routine-tasks")
+	guide := page.Read(t, "queue/missing-mail")
 	restart("1k", "")
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
 	b.cli("directory", "domain", "add", "example.org", "--any-mailbox", "--database", "DB2")
@@ -80,5 +80,5 @@ func TestFullMailbox(t *testing.T) {
 	restart("1M", "")
 	run(guide.Block("message retry"))
 	awaitStored("waiting")
-	guide.CheckComplete("Track a message by its Postfix queue ID")
+	guide.CheckComplete("")
 }

@@ -38,7 +38,7 @@ func TestShadowRequestWalkthrough(t *testing.T) {
 	n := newNewcomer(t)
 	pids, _ := n.startDev(page.Read(t, "../README"))
 
-	guide := page.Read(t, "operations/safety-net")
+	guide := page.Read(t, "queue/safety-net")
 	shadowRequest := strings.Replace(guide.Block("$ kill -9"), "PID", pids["m2"], 1)
 	n.replay(guide.Block("$ cd") + shadowRequest + guide.Block("$ mailraft safetynet purge"))
 }

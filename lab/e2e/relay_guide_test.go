@@ -20,7 +20,7 @@ import (
 	"mailraft/lab/internal/provider"
 )
 
-// The laptop section of docs/standalone/relay.md must work as written.
+// The laptop section of docs/queue/relay.md must work as written.
 func TestRelayOnALaptop(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -28,7 +28,7 @@ func TestRelayOnALaptop(t *testing.T) {
 	}
 	n := newNewcomer(t)
 	n.path = "/usr/bin:/bin"
-	guide := page.Read(t, "standalone/relay").Replace(
+	guide := page.Read(t, "queue/relay").Replace(
 		"go build -o ~/mailraft-relay/ ./cmd/mailraft", "install -D -t ~/mailraft-relay bin/mailraft")
 
 	script := strings.Join(guide.Section("Try it on a laptop"), "")
@@ -37,7 +37,7 @@ func TestRelayOnALaptop(t *testing.T) {
 		`(?s)provider/mail/DB1/a/bob/new/\S+:Subject: Hello.*Member m2 is down.*copies: 1\n`)
 }
 
-// The logins in docs/standalone/relay.md, and one for a sender route.
+// The logins in docs/queue/relay.md, and one for a sender route.
 var (
 	relayAccount  = provider.Account{User: "relay", ClientID: "APPLICATION-ID", Secret: "the-client-secret"}
 	newsAccount   = provider.Account{User: "news", Secret: "the-news-password"}
@@ -46,7 +46,7 @@ var (
 
 const applicationPassword = "the-application-password"
 
-// A relaySite is the three hosts of docs/standalone/relay.md, with the providers
+// A relaySite is the three hosts of docs/queue/relay.md, with the providers
 // and the alert service that they use.
 type relaySite struct {
 	*guide
@@ -67,7 +67,7 @@ func newRelaySite(t *testing.T) *relaySite {
 	const backupHost = "10.77.99.2"
 	newHosts(t, 3).ip("addr add %s/32 dev lo", backupHost)
 	s := &relaySite{files: t.TempDir(), web: http.NewServeMux(), inFlight: map[string]bool{}}
-	s.guide = &guide{t: t, token: applicationPassword, Page: page.Read(t, "standalone/relay").Replace(
+	s.guide = &guide{t: t, token: applicationPassword, Page: page.Read(t, "queue/relay").Replace(
 		"192.0.2.11", hostAddr(0), "192.0.2.12", hostAddr(1), "192.0.2.13", hostAddr(2), "-g mailraft", "-g root")}
 
 	hostname, err := os.Hostname() // swaks would wait for DNS to resolve it

@@ -15,10 +15,10 @@ import (
 	"mailraft/lab/internal/provider"
 )
 
-// The default route's limits in docs/standalone/relay.md.
+// The default route's limits in docs/queue/relay.md.
 const relayRate, relayConnections = 10, 6
 
-// TestRelayOnThreeHosts follows docs/standalone/relay.md, and then has Nodemailer
+// TestRelayOnThreeHosts follows docs/queue/relay.md, and then has Nodemailer
 // and msmtp send mail through a provider that misbehaves. It takes three minutes,
 // because the alert takes two.
 func TestRelayOnThreeHosts(t *testing.T) {

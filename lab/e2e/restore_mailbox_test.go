@@ -16,8 +16,8 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// This test follows the IMAP and verify sections of docs/standalone/dovecot.md,
-// and "Resubmit recent mail to a mailbox" in docs/operations/restore-mail.md.
+// This test follows the IMAP and verify sections of docs/queue/mailbox-servers.md,
+// and "Resubmit recent mail to a mailbox" in docs/pair/restore-mail.md.
 // The mailbox is lost twice, to check that an earlier resubmission doesn't
 // prevent a later one from sending mail.
 func TestRestoreOneMailbox(t *testing.T) {
@@ -111,7 +111,7 @@ func startInventorySite(t *testing.T) *inventorySite {
 	d, imaps := newDovecot(t), portOf(t, freePort(t))
 	d.users = pageUsers
 	s := &inventorySite{d: d, password: filepath.Join(d.dir, "password")}
-	s.Page = page.Read(t, "standalone/dovecot", "operations/restore-mail").Replace("DB1", "DB2", "anna@", "ann@",
+	s.Page = page.Read(t, "queue/mailbox-servers", "pair/restore-mail").Replace("DB1", "DB2", "anna@", "ann@",
 		"imaps://mbx1.example.org", "imaps://localhost:"+imaps,
 		"mailraft database copy set DB1 b --imap imaps://mbx2.example.org\n", "", `"mbx1.example.org"`, `"localhost"`,
 		"/etc/mailraft/imap.password", s.password, `# ca-file = "/etc/mailraft/mailbox-ca.pem"`, `ca-file = "`+d.dir+`/ca.pem"`,

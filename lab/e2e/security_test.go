@@ -29,7 +29,7 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// This test checks the claims that docs/operations/security.md makes about
+// This test checks the claims that docs/queue/security.md makes about
 // tokens, certificates, files and listeners against a running cluster.
 func TestUnauthorizedAccess(t *testing.T) {
 	t.Parallel()

@@ -146,11 +146,11 @@ func (b filledBoundary) checkResubmission() {
 	b.cli("database", "verify", "DB1")
 }
 
-// A shard is added and removed using the commands in docs/install/sizing.md
+// A shard is added and removed using the commands in docs/queue/members.md
 // while the first shard is receiving mail. No message may be rejected or lost.
 func TestShapeGrowsAndShrinks(t *testing.T) {
 	b := startBoundary(t, slowTakeover)
-	blocks := page.Read(t, "install/sizing").Section("Add or remove a shard")
+	blocks := page.Read(t, "queue/members").Section("Add or remove a shard")
 	c, old := b.newStrictClient(b.Domain, 10_000), b.Members
 	stop := c.sendInBackground(old...)
 	defer stop()

@@ -138,7 +138,7 @@ func (b *boundary) deleteMailboxes() {
 	}
 }
 
-// The commands in docs/operations/disaster-recovery.md must save an encrypted
+// The commands in docs/queue/recovery.md must save an encrypted
 // backup and restore a cluster from it.
 func TestEncryptedBackup(t *testing.T) {
 	t.Parallel()
@@ -146,7 +146,7 @@ func TestEncryptedBackup(t *testing.T) {
 	b.cli("queue", "suspend", "db/DB1")
 	s := b.newSender(3, 1, 0)
 	s.Run(b.ctx)
-	guide := page.Read(t, "operations/disaster-recovery")
+	guide := page.Read(t, "queue/recovery")
 	dir, m := t.TempDir(), b.Members[0]
 	runDocumented := func(start string) {
 		t.Helper()

@@ -24,17 +24,17 @@ import (
 )
 
 // Each test in this file simulates an attacker who has stolen credentials,
-// follows the response steps in docs/operations/security.md, and then tries
+// follows the response steps in docs/queue/security.md, and then tries
 // every kind of access with those credentials. The attacker's tools are in
 // attacker_test.go.
 
-// followSteps runs the code block in docs/operations/security.md that contains
+// followSteps runs the code block in docs/queue/security.md that contains
 // the given text. After each command, it calls the matching function in
 // operator, if any, to do what the command's comment tells the operator to do.
 func (b *boundary) followSteps(with string, operator map[string]func(output string)) {
 	b.t.Helper()
 	pending := maps.Clone(operator)
-	for line := range strings.Lines(page.Read(b.t, "operations/security").Block(with)) {
+	for line := range strings.Lines(page.Read(b.t, "queue/security").Block(with)) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "mailraft "), "#")
 		command = strings.TrimSpace(command)
 		output := b.cli(strings.Fields(command)...)
@@ -230,7 +230,7 @@ func TestStolenPasswordIsLockedOut(t *testing.T) {
 		})
 	}
 
-	step, _, _ := strings.Cut(page.Read(t, "operations/security").Replace("/etc/mailraft/users", users).Block("user passwd"), "#")
+	step, _, _ := strings.Cut(page.Read(t, "queue/security").Replace("/etc/mailraft/users", users).Block("user passwd"), "#")
 	runWithPassword(t, "replaced", exe, strings.Fields(step)[1:]...)
 	if err := os.WriteFile(filepath.Join(dir, "passwd"), []byte("bob:{PLAIN}replaced\n"), 0o644); err != nil {
 		t.Fatal(err)

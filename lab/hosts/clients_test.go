@@ -21,7 +21,7 @@ import (
 const floatingIPv4, floatingIPv6 = "192.0.2.10", "2001:db8::10"
 
 // These tests take Thunderbird and idle phones through the events that
-// docs/install/clients.md describes.
+// docs/pair/clients.md describes.
 func TestMailClientsOnDebian12(t *testing.T) { useMailClients(t, "bookworm") }
 func TestMailClientsOnDebian13(t *testing.T) { useMailClients(t, "trixie") }
 
@@ -32,7 +32,7 @@ func useMailClients(t *testing.T, release string) {
 		return
 	}
 
-	r := &recipes{site: newSite(t), guide: page.Read(t, "install/second-server")}
+	r := &recipes{site: newSite(t), guide: page.Read(t, "pair/services")}
 	r.build()
 	copyPackage(t, packages+"/this", allHosts...)
 	r.followInstallGuide()

@@ -12,7 +12,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// TestPullConfig follows docs/operations/config-sync.md on a mixed Debian 12 and 13 pair.
+// TestPullConfig follows docs/pair/config-sync.md on a mixed Debian 12 and 13 pair.
 func TestPullConfig(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "bookworm")
 	packages := runOnHosts(t, 3, "this")
@@ -20,7 +20,7 @@ func TestPullConfig(t *testing.T) {
 		return
 	}
 
-	s := &configSite{site: newSite(t), guide: page.Read(t, "operations/config-sync")}
+	s := &configSite{site: newSite(t), guide: page.Read(t, "pair/config-sync")}
 	s.install(packages + "/this")
 	s.pullSecrets()
 	s.expectMatchingFiles()

@@ -13,14 +13,14 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// startConsole follows docs/operations/console.md to give a helpdesk access to
+// startConsole follows docs/queue/console.md to give a helpdesk access to
 // the console through Debian's nginx.
 func (a *administrator) startConsole(host string) {
 	debianHosts(a.t, "", "download", host, "nginx", "openssl")
 	a.typeCommand(host, "DEBIAN_FRONTEND=noninteractive apt-get install -qy nginx openssl")
 	a.typeCommand(host, "cd /etc/nginx && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=helpdesk "+
 		"-keyout helpdesk.key -out helpdesk.crt")
-	p := page.Read(a.t, "operations/console").Replace("passwd -6", "passwd -6 secret")
+	p := page.Read(a.t, "queue/console").Replace("passwd -6", "passwd -6 secret")
 	a.runBlock(host, p.Block("--role helpdesk"))
 	config := p.Block("proxy_pass")
 	path, _ := page.FileName(config)

@@ -12,7 +12,7 @@ import (
 func (s *site) runCronJob(active, passive string) {
 	s.typeCommand(active, "doveadm mailbox create -A Trash") // the job fails for users who have no Trash folder
 
-	_, job, _ := strings.Cut(page.Read(s.t, "operations/routine-tasks").Block("/etc/cron.d/empty-trash"), " root ")
+	_, job, _ := strings.Cut(page.Read(s.t, "pair/routine").Block("/etc/cron.d/empty-trash"), " root ")
 	for _, command := range []string{strings.TrimSpace(job), "runuser -u nobody -- mailraft host is-active"} {
 		s.typeCommand(active, command)
 		s.typeCommand(passive, command+"; test $? = 1")

@@ -90,7 +90,7 @@ func runCrowd(t *testing.T, release string) {
 	}
 	disconnect()
 
-	// This is "Seed large Maildirs with rsync" in docs/install/behind-postfix.md, with tar in place of rsync.
+	// This is "Seed large Maildirs with rsync" in docs/pair/host-setup.md, with tar in place of rsync.
 	s.runScript("host1", "doveadm mailbox status -A 'uidnext guid' '*'")
 	files := debianHosts(t, "", "run", "host1", "--", "tar", "-c", "-C", "/var/vmail", ".")
 	debianHosts(t, files, "run", "host2", "--", "tar", "-x", "-C", "/var/vmail")
@@ -190,7 +190,7 @@ func newCrowd(s *site, isDovecot23 bool) *crowd {
 	// Also without mailraft, each session with TLS keeps a login process, of which Dovecot allows only 100.
 	limits := fmt.Sprintf("service imap-login {\n process_limit = %d\n}\n", 100+cmp.Or(*crowdSize, c.users))
 	if *isCrowdLarge {
-		c.crowdShape, limits = largeCrowd, page.Read(s.t, "install/sizing").Block("default_client_limit")
+		c.crowdShape, limits = largeCrowd, page.Read(s.t, "pair/capacity").Block("default_client_limit")
 	}
 	if isDovecot23 {
 		limits = strings.Replace(limits, "restart_request_count = unlimited", "service_count = 0", 1)

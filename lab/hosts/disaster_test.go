@@ -36,7 +36,7 @@ type drills struct {
 }
 
 func newDrills(t *testing.T, packages string) *drills {
-	runbooks := page.Read(t, "operations/disaster-recovery", "operations/security", "operations/safety-net")
+	runbooks := page.Read(t, "queue/recovery", "queue/disk-space", "pair/recovery", "queue/security", "pair/security", "queue/safety-net")
 	return &drills{site: newSite(t), runbooks: runbooks, packages: packages}
 }
 

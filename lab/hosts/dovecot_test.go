@@ -15,7 +15,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// mailboxes follows docs/standalone/dovecot.md and checks the test user anna's mail.
+// mailboxes follows docs/pair/without-postfix.md and checks the test user anna's mail.
 type mailboxes struct {
 	*administrator
 	*page.Page
@@ -62,8 +62,8 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 		a.typeCommand(host, "systemctl restart dovecot && dovecot --version | grep ^"+version)
 	}
 	copyPackage(a.t, packageDir, a.mailboxHosts()...)
-	return &mailboxes{administrator: a, Page: page.Read(a.t, "standalone/dovecot", "operations/failover", "operations/restore-mail",
-		"operations/routine-tasks", "operations/monitoring", "operations/upgrades")}
+	return &mailboxes{administrator: a, Page: page.Read(a.t, "pair/without-postfix", "queue/mailbox-servers",
+		"pair/failover", "pair/maintenance")}
 }
 
 func (m *mailboxes) setUpPair() {

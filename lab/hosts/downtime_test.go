@@ -31,7 +31,7 @@ var (
 func TestDowntimeOnDebian12(t *testing.T) { runOnSite(t, "bookworm", measureDowntimes) }
 func TestDowntimeOnDebian13(t *testing.T) { runOnSite(t, "trixie", measureDowntimes) }
 
-// runOnSite follows docs/install/behind-postfix.md on fresh machines and calls
+// runOnSite follows docs/pair/host-setup.md on fresh machines and calls
 // run with the resulting site.
 func runOnSite(t *testing.T, release string, run func(*site)) {
 	t.Setenv("DEBIAN_RELEASE", release)
@@ -259,7 +259,7 @@ func (s *site) installKeepalived() {
 		debianHosts(s.t, "", "download", host, "--no-install-recommends", "keepalived")
 	}
 
-	guide := page.Read(s.t, "install/second-server").Replace("eth0", "host0", "10.25.0.13", addressOf("host3"))
+	guide := page.Read(s.t, "pair/services").Replace("eth0", "host0", "10.25.0.13", addressOf("host3"))
 	(&recipes{site: s}).apply(s.mailboxHosts(), guide.Section(addressRecipe)...)
 	s.awaitLogin(sharedAddress)
 }

@@ -22,7 +22,7 @@ import (
 	"mailraft/lab/bench"
 )
 
-// TestEndurance runs the site from docs/install/behind-postfix.md for a long
+// TestEndurance runs the site from docs/pair/host-setup.md for a long
 // time, while users work and servers fail. No received message may be lost or
 // duplicated, and no UID may be reused. "make endurance" runs this test and
 // then checks its samples for growing resource usage.

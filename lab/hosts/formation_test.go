@@ -10,7 +10,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// TestOneFile follows docs/standalone/bootstrap.md to form a cluster of two
+// TestOneFile follows docs/queue/install.md to form a cluster of two
 // servers and a witness from one file. While mail arrives, the secret is
 // changed, each server is replaced, and a fourth host is added, removed and
 // readmitted. The cluster then loses two disks, and finally all three.
@@ -20,7 +20,7 @@ func TestOneFile(t *testing.T) {
 		return
 	}
 	s := &oneFileSite{administrator: &administrator{t: t, hasWitness: true}, packageDir: packages + "/this"}
-	s.guide = page.Read(t, "install/package", "standalone/bootstrap").Replace("# witness =", "witness =")
+	s.guide = page.Read(t, "queue/install", "queue/members").Replace("# witness =", "witness =")
 	t.Cleanup(s.printLogs)
 	server := startMailboxServer(t)
 
@@ -138,9 +138,9 @@ func (s *oneFileSite) awaitOutput(host, command, pattern string) {
 	s.t.Logf("%s# %s\n%s", host, command, out)
 }
 
-// changeSecret follows docs/operations/security.md.
+// changeSecret follows docs/queue/security.md.
 func (s *oneFileSite) changeSecret() {
-	s.runBlock("host1", page.Read(s.t, "operations/security").Block("revoke-secret"))
+	s.runBlock("host1", page.Read(s.t, "queue/security").Block("revoke-secret"))
 	s.generateSecret()
 	for _, host := range allHosts {
 		s.installSecret(host)
@@ -148,9 +148,9 @@ func (s *oneFileSite) changeSecret() {
 }
 
 // setDataAside replaces a member without a token, as
-// docs/operations/disaster-recovery.md describes. The old data must stay salvageable.
+// docs/queue/recovery.md describes. The old data must stay salvageable.
 func (s *oneFileSite) setDataAside(host string) {
-	recovery := page.Read(s.t, "operations/disaster-recovery")
+	recovery := page.Read(s.t, "queue/recovery")
 	moveAside, _, _ := strings.Cut(recovery.Section("Replace a failed member")[1], "mailraft boundary join")
 	s.runBlock(host, moveAside)
 	s.typeCommand(host, strings.Split(recovery.Line("**If the cluster [formed from one file]"), "`")[1])
@@ -193,11 +193,11 @@ func (s *oneFileSite) scale() {
 	remove()
 }
 
-// loseTwoDisks follows the recovery in docs/operations/disaster-recovery.md.
+// loseTwoDisks follows the recovery in docs/queue/recovery.md.
 func (s *oneFileSite) loseTwoDisks() {
 	s.reinstall("host1", "host3")
 	s.typeCommand("host2", "systemctl stop mailraft")
-	recovery := page.Read(s.t, "operations/disaster-recovery").Replace("--confirm NAME", "--confirm mailraft")
+	recovery := page.Read(s.t, "queue/recovery").Replace("--confirm NAME", "--confirm mailraft")
 	for _, block := range recovery.Section("Recover from permanent loss of quorum") {
 		s.runBlock("host2", block)
 	}
@@ -210,7 +210,7 @@ func (s *oneFileSite) loseTwoDisks() {
 }
 
 // loseAllDisks checks that the empty hosts wait, and then restores a backup as
-// docs/operations/disaster-recovery.md describes.
+// docs/queue/recovery.md describes.
 func (s *oneFileSite) loseAllDisks() {
 	s.typeCommand("host2", "mailraft snapshot save /root/backup")
 	backup := debianHosts(s.t, "", "run", "host2", "--", "cat", "/root/backup")
@@ -220,7 +220,7 @@ func (s *oneFileSite) loseAllDisks() {
 	}
 	s.awaitOutput("host1", "mailraft status", "forbid-formation")
 
-	recovery := page.Read(s.t, "operations/disaster-recovery")
+	recovery := page.Read(s.t, "queue/recovery")
 	s.typeCommand("host1", "systemctl stop mailraft")
 	s.writeFile("host1", "FILE", backup)
 	s.typeCommand("host1", recovery.Line("mailraft snapshot restore FILE"))

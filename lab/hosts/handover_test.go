@@ -137,7 +137,7 @@ func (s *site) reboot(host string) {
 // scripts, then checks that host is active.
 func (s *site) expectActiveAfterCheck(host string) {
 	s.t.Helper()
-	s.runScript(host, "timeout 600 sh -c '"+page.Read(s.t, "operations/upgrades").Block("until mailraft check")+"'")
+	s.runScript(host, "timeout 600 sh -c '"+page.Read(s.t, "pair/maintenance").Block("until mailraft check")+"'")
 	if got := s.showDatabase().Active; got != copyOn(host) {
 		s.t.Errorf("the users are on copy %s, want them on %s", got, host)
 	}

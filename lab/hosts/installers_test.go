@@ -21,7 +21,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// An installer describes one of the setups in docs/install/installers.md. Its
+// An installer describes one of the setups in docs/pair/installers.md. Its
 // configuration is in testdata/installers.
 type installer struct {
 	name     string
@@ -75,7 +75,7 @@ func listInstallers(guide *page.Page) []installer {
 	}
 }
 
-// TestInstallers adds mailraft to each setup in docs/install/installers.md,
+// TestInstallers adds mailraft to each setup in docs/pair/installers.md,
 // takes the first server down for a while, repairs Anna's mailbox, and then
 // uninstalls. Throughout, Anna must have each message exactly once, in the right
 // folder.
@@ -86,7 +86,7 @@ func TestInstallers(t *testing.T) {
 	}
 	newSite(t).saveEmptyServers(packages + "/this")
 
-	guide := page.Read(t, "install/installers")
+	guide := page.Read(t, "pair/installers")
 	for _, i := range listInstallers(guide) {
 		t.Run(i.name, func(t *testing.T) {
 			s := &installedSite{site: newSite(t), installer: i, guide: guide}
@@ -530,7 +530,7 @@ var loggedError = regexp.MustCompile(`.*(Error|Fatal|Panic): .*`)
 func (s *installedSite) expectNoErrors() {
 	s.t.Helper()
 	for _, host := range s.mailboxHosts() {
-		log := s.typeCommand(host, "sed /mailraft-skips-expunged/d "+errorLog) // documented in docs/install/plugins.md
+		log := s.typeCommand(host, "sed /mailraft-skips-expunged/d "+errorLog) // documented in docs/pair/plugins.md
 
 		// The disabled account is logged once per start of the service, and the installation can start it twice.
 		log = strings.Replace(log, "doveadm(absent@example.org): Error: User doesn't exist", "", 2)

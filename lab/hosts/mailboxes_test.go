@@ -4,11 +4,11 @@ package hosts
 
 import "testing"
 
-// maxPairCommands limits how many commands docs/standalone/dovecot.md may take
+// maxPairCommands limits how many commands docs/pair/without-postfix.md may take
 // to get from two running Dovecot servers to a working failover.
 const maxPairCommands = 10
 
-// These tests follow docs/standalone/dovecot.md to pair two running Dovecot
+// These tests follow docs/pair/without-postfix.md to pair two running Dovecot
 // servers. The active server loses power while the other is behind, and comes
 // back. Each server then loses its disk.
 func TestMailboxesOnDebian12(t *testing.T) { protectMailboxes(t, "bookworm", "2.3") }

@@ -14,7 +14,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// These tests follow docs/install/debian-13.md while mail arrives and users
+// These tests follow docs/pair/debian-13.md while mail arrives and users
 // work. They differ in what happens to the old server.
 func TestMoveAndUpgrade(t *testing.T) { moveToDebian13(t, (*movingSite).upgradeOldServer) }
 func TestMoveAndLeave(t *testing.T)   { moveToDebian13(t, func(*movingSite) {}) }
@@ -64,7 +64,7 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 
 func newMovingSite(t *testing.T, packages string) *movingSite {
 	m := &movingSite{endurance: &endurance{site: newSite(t), users: newUsers(t), packages: packages}}
-	m.guide = page.Read(t, "install/debian-13").Replace("mbx2", newHost)
+	m.guide = page.Read(t, "pair/debian-13").Replace("mbx2", newHost)
 	m.users.all = m.users.all[usersWithClients-1:][:3] // the first of these runs mail clients
 	m.users.messageEvery, m.users.changeEvery = 4*time.Second, 12*time.Second
 	return m
@@ -198,7 +198,7 @@ func (m *movingSite) checkPitfalls() {
 		{command: "ss -H", finding: "2000", remedy: set(closePort2000)},
 		{command: "auth_username_format", finding: "username", remedy: "sed -i /auth_username_format/d conf.d/20-lmtp.conf"},
 		{command: "imapsieve", finding: "learn.sieve", remedy: learnInJunk},
-		{command: "runuser", finding: "99-ispmail-sql.conf", remedy: strings.TrimSpace(page.Read(m.t, "install/installers").Block("!include_try"))},
+		{command: "runuser", finding: "99-ispmail-sql.conf", remedy: strings.TrimSpace(page.Read(m.t, "pair/installers").Block("!include_try"))},
 	} {
 		command := m.guide.Block(trap.command) + "true"
 		if !strings.Contains(m.typeCommand(oldHost, command), trap.finding) {

@@ -12,11 +12,11 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// maxCommands limits how many commands docs/standalone/bootstrap.md may take to
+// maxCommands limits how many commands docs/queue/install.md may take to
 // get from installing the package to a delivered test message.
 const maxCommands = 11
 
-// TestPackage follows docs/standalone/bootstrap.md to install the package on
+// TestPackage follows docs/queue/install.md to install the package on
 // three machines. While mail arrives, one machine loses power, another loses
 // its disk, and all three are upgraded. Removing the package must keep the data,
 // and leave users able to log in to Dovecot without leaving its LMTP port open.
@@ -27,8 +27,7 @@ func TestPackage(t *testing.T) {
 	}
 	a := &administrator{t: t}
 	t.Cleanup(a.printLogs)
-	install, operate := page.Read(t, "install/package", "standalone/bootstrap"), page.Read(t, "operations/monitoring", "operations/queue",
-		"operations/upgrades", "operations/cluster", "operations/disaster-recovery")
+	install, operate := page.Read(t, "queue/install"), page.Read(t, "queue/recipients", "queue/recovery")
 	server := startMailboxServer(t)
 
 	copyPackage(t, packages+"/this", allHosts...)
@@ -46,7 +45,7 @@ func TestPackage(t *testing.T) {
 	retry(t, server.checkAnyMessage)
 	t.Logf("installed with %d commands in %.0f seconds", a.commands, time.Since(began).Seconds())
 	if a.commands > maxCommands {
-		t.Errorf("docs/standalone/bootstrap.md needs %d commands, want at most %d", a.commands, maxCommands)
+		t.Errorf("docs/queue/install.md needs %d commands, want at most %d", a.commands, maxCommands)
 	}
 	a.awaitHealthy()
 	a.startFrontend("host1")
@@ -97,7 +96,7 @@ func TestPackage(t *testing.T) {
 		/var/lib/dpkg/info/mailraft.postinst configure
 		timeout 60 sh -c "while [ \$(systemctl show --property=MainPID --value mailraft) = $pid ]; do sleep 1; done"`)
 
-	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/operations/cluster.md")
+	a.typeCommand("host3", "ls /usr/share/doc/mailraft/docs/queue/members.md")
 	a.setUpDovecot("host3")
 	a.checkSetupRules("host3")
 	a.typeCommand("host3", "! dpkg --remove mailraft")
@@ -143,10 +142,10 @@ func (a *administrator) checkSetupRules(host string) {
 const selectInbox = `exec 3<>/dev/tcp/127.0.0.1/143 &&
 	printf '%s\r\n' 'a LOGIN anna secret' 'b SELECT INBOX' 'c LOGOUT' >&3 && grep '^b OK' <&3`
 
-// startFrontend follows docs/standalone/frontend.md to set up a frontend on a
+// startFrontend follows docs/queue/frontend.md to set up a frontend on a
 // member's machine.
 func (a *administrator) startFrontend(host string) {
-	p := page.Read(a.t, "standalone/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525",
+	p := page.Read(a.t, "queue/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525",
 		"10.0.0.11:25", "127.0.0.1:2526", "10.0.0.11", "127.0.0.1", "10.0.0.5", "127.0.0.1")
 
 	listener, _, _ := strings.Cut(p.Block("proxy-from"), "[http]") // the member already listens on loopback

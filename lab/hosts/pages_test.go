@@ -21,8 +21,8 @@ const (
 	oldPostfix = "host6"
 )
 
-// TestPages follows docs/standalone/migrate-from-postfix.md to move a domain
-// from Postfix to mailraft, then docs/standalone/dovecot.md to add a second
+// TestPages follows docs/queue/from-postfix.md to move a domain
+// from Postfix to mailraft, then docs/pair/without-postfix.md to add a second
 // Dovecot server. Each service is installed from its Debian package and runs on
 // its own machine.
 func TestPages(t *testing.T) {
@@ -39,8 +39,8 @@ func TestPages(t *testing.T) {
 	a.createBoundary(packages + "/this")
 
 	m.runBlock(mbx1, allowMachines(m.Section("Set up one server")[0]))
-	a.runBlock("host1", page.Read(t, "standalone/bootstrap").Section("Add a database, a domain and a mailbox")[0])
-	a.typeCommand("host1", "mailraft directory mailbox remove anna@example.org") // docs/standalone/migrate-from-postfix.md imports the mailboxes
+	a.runBlock("host1", page.Read(t, "queue/install").Section("Add a database, a domain and a mailbox")[0])
+	a.typeCommand("host1", "mailraft directory mailbox remove anna@example.org") // docs/queue/from-postfix.md imports the mailboxes
 	moveFromPostfix(a, m)
 	m.runBlock(mbx1, m.Section("Firewall rules")[0])
 	m.setUpPair()
@@ -54,12 +54,12 @@ func TestPages(t *testing.T) {
 	m.CheckComplete("Redirect IMAP clients with HAProxy")
 }
 
-// createBoundary follows docs/standalone/bootstrap.md to install the package on
+// createBoundary follows docs/queue/install.md to install the package on
 // three machines and form a cluster.
 func (a *administrator) createBoundary(packageDir string) {
 	a.t.Helper()
 	copyPackage(a.t, packageDir, allHosts...)
-	install := page.Read(a.t, "install/package", "standalone/bootstrap")
+	install := page.Read(a.t, "queue/install")
 	for _, host := range allHosts {
 		a.runBlock(host, install.Section("Install the package")[0])
 	}

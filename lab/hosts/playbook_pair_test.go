@@ -12,7 +12,7 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// TestPlaybookOnDebian13 follows docs/install/ansible.md on an ISPmail-style
+// TestPlaybookOnDebian13 follows docs/pair/install.md on an ISPmail-style
 // server, with every optional feature. It then loses that server and replaces it.
 func TestPlaybookOnDebian13(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "trixie")

@@ -16,7 +16,7 @@ import (
 )
 
 // This file runs the Ansible collection in deploy/ansible as described in
-// docs/install/ansible.md: from the installed package, and over SSH.
+// docs/pair/install.md: from the installed package, and over SSH.
 
 // playbookSite is three hosts and the guide that sets them up.
 type playbookSite struct {
@@ -30,7 +30,8 @@ type playbookSite struct {
 
 func newPlaybookSite(t *testing.T, packages, user string) *playbookSite {
 	return &playbookSite{
-		recipes: newRecipes(t), doc: page.Read(t, "install/ansible"), controller: "host1", user: user, packageDir: packages + "/this",
+		recipes: newRecipes(t), doc: page.Read(t, "pair/install", "queue/install"),
+		controller: "host1", user: user, packageDir: packages + "/this",
 	}
 }
 

@@ -18,12 +18,12 @@ postmap /etc/postfix/relay_recipients /etc/postfix/virtual
 newaliases
 systemctl restart postfix`
 
-// moveFromPostfix follows docs/standalone/migrate-from-postfix.md. Postfix
+// moveFromPostfix follows docs/queue/from-postfix.md. Postfix
 // starts out with queued mail, because neither Dovecot nor the relay is
 // responding.
 func moveFromPostfix(a *administrator, m *mailboxes) {
 	a.t.Helper()
-	p := page.Read(a.t, "standalone/migrate-from-postfix")
+	p := page.Read(a.t, "queue/from-postfix")
 	tables := map[string]string{
 		"/etc/postfix/relay_recipients": "anna@example.org OK\nbert@example.org OK\n",
 		"/etc/postfix/virtual":          "sales@example.org anna@example.org, bert@example.org\n",
@@ -54,7 +54,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 	}
 	m.awaitMail(mbx1, "anna", 1)
 	a.allowRelaying(p.Block("relay-networks"))
-	a.runBlock("host1", page.Read(a.t, "standalone/bootstrap").Section("Before you receive real mail")[0])
+	a.runBlock("host1", page.Read(a.t, "queue/install").Section("Before you receive real mail")[0])
 	a.runBlock(oldPostfix, p.Section("Complete the migration")[0])
 	retry(a.t, func() error {
 		if list := a.listOldQueue(); !strings.Contains(list, "Mail queue is empty") {

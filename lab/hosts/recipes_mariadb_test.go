@@ -132,7 +132,7 @@ func (r *recipes) breakReplication() {
 }
 
 // revertDatabase follows step 3 of "Revert a server to a snapshot" in
-// docs/operations/failover.md. Both servers have changes that are newer than
+// docs/pair/failover.md. Both servers have changes that are newer than
 // the snapshot.
 func (r *recipes) revertDatabase() {
 	intact, reverted := r.awaitStandby()

@@ -23,7 +23,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// These tests follow docs/install/second-server.md on a single site, then make
+// These tests follow docs/pair/services.md on a single site, then make
 // its servers fail.
 func TestRecipesOnDebian12(t *testing.T) { followRecipes(t, "bookworm") }
 func TestRecipesOnDebian13(t *testing.T) { followRecipes(t, "trixie") }
@@ -78,7 +78,7 @@ func followRecipes(t *testing.T, release string) {
 	r.guide.CheckComplete("")
 }
 
-// recipes is a site that also follows docs/install/second-server.md.
+// recipes is a site that also follows docs/pair/services.md.
 type recipes struct {
 	*site
 	guide *page.Page
@@ -87,7 +87,7 @@ type recipes struct {
 func newRecipes(t *testing.T) *recipes {
 	s := newSite(t)
 	s.Replace("192.0.2.1", "10.25.0.1") // the installation uses the tunnel
-	return &recipes{site: s, guide: page.Read(t, "install/second-server").Replace("eth0", "host0")}
+	return &recipes{site: s, guide: page.Read(t, "pair/services").Replace("eth0", "host0")}
 }
 
 // prepareHosts provides the hostnames and packages that real machines would get

@@ -9,7 +9,7 @@ import (
 )
 
 // This test follows "Change a server's IP address" in
-// docs/operations/routine-tasks.md for each server in turn. They differ in
+// docs/pair/maintenance.md for each server in turn. They differ in
 // that only the first one runs the replication service, and only the second
 // binds Dovecot and Postfix to its address. It then replaces the witness with
 // one at a new address, and checks that failover still works.
@@ -88,7 +88,7 @@ func (s *site) wipeWitness(addr string) {
 }
 
 // replaceWitness follows "Replace a failed witness" in
-// docs/operations/failover.md after wipeWitness. The member's address changes
+// docs/pair/recovery.md after wipeWitness. The member's address changes
 // from old to addr. joinOptions answer what the command would ask on a terminal.
 func (s *site) replaceWitness(old, addr string, joinOptions ...string) {
 	deb := s.runScript("host1", "base64 /root/mailraft_*.deb")

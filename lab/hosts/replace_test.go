@@ -11,7 +11,7 @@ import (
 	"mailraft/admin/api"
 )
 
-// maxReplaceCommands limits how many commands docs/operations/failover.md may
+// maxReplaceCommands limits how many commands docs/pair/recovery.md may
 // take to replace a server.
 const maxReplaceCommands = 5
 

@@ -15,7 +15,7 @@ import (
 const allTurns = 100 * time.Second
 
 // TestRollingRestart follows "Restart all members" in
-// docs/operations/upgrades.md while mail arrives. The first member is slow to
+// docs/queue/upgrades.md while mail arrives. The first member is slow to
 // rejoin, so the other two must wait for it, and then restart one at a time.
 func TestRollingRestart(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
@@ -26,14 +26,14 @@ func TestRollingRestart(t *testing.T) {
 	t.Cleanup(a.printLogs)
 	server := startMailboxServer(t)
 	a.createBoundary(packages + "/this")
-	a.runBlock("host1", page.Read(t, "standalone/bootstrap").Section("Add a database, a domain and a mailbox")[0])
+	a.runBlock("host1", page.Read(t, "queue/install").Section("Add a database, a domain and a mailbox")[0])
 	stop := server.send(t)
 
 	// As the page warns, a plain restart succeeds even if the member can't rejoin.
 	a.typeCommand("host1", "ip route add unreachable 192.0.2.12 && ip route add unreachable 192.0.2.13")
 	a.typeCommand("host1", "systemctl restart mailraft")
 
-	restart := page.Read(t, "operations/upgrades").Section("Restart all members")[0]
+	restart := page.Read(t, "queue/upgrades").Section("Restart all members")[0]
 	others := allHosts[1:]
 	results := make(chan error, len(others))
 	for _, host := range others {

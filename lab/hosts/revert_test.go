@@ -144,7 +144,7 @@ func (s *revertSite) restoreAllHosts() {
 	s.receive(s.passive, "after-all")
 	s.awaitInbox(s.passive, "backed-up", "after-all")
 	s.awaitReason(possibleLoss)
-	s.runBlock(s.passive, page.Read(s.t, "operations/disaster-recovery").Line("mailraft boundary confirm-loss"))
+	s.runBlock(s.passive, page.Read(s.t, "queue/recovery").Line("mailraft boundary confirm-loss"))
 	s.expectActiveAfterCheck(s.active)
 }
 
@@ -193,7 +193,7 @@ func (s *revertSite) restoreBothServers() {
 // restoreTwoHostsUnnoticed restores two hosts from simultaneous images while
 // they can't reach the intact server.
 func (s *revertSite) restoreTwoHostsUnnoticed() {
-	guide := page.Read(s.t, "operations/disaster-recovery", "operations/failover")
+	guide := page.Read(s.t, "queue/recovery", "pair/failover")
 	s.active, s.passive = s.awaitStandby()
 	restored := []string{s.active, "host3"}
 	s.onEach("kill", restored...)

@@ -44,7 +44,7 @@ IMAP by IPv6: 1
 webmail without TLS: 0
 `
 
-// These tests follow docs/install/behind-postfix.md to add mailraft to a
+// These tests follow docs/pair/host-setup.md to add mailraft to a
 // running site. The site must behave as it did before after each of three
 // events: the installation, a power failure on the first server, and
 // uninstalling.
@@ -127,8 +127,8 @@ func newSite(t *testing.T) *site {
 
 // readSitePages reads the guides that a site's administrator follows.
 func readSitePages(t *testing.T) *page.Page {
-	return page.Read(t, "install/behind-postfix", "install/uninstall", "operations/failover", "operations/restore-mail",
-		"operations/routine-tasks", "operations/monitoring", "operations/upgrades")
+	return page.Read(t, "pair/host-setup", "pair/uninstall", "pair/failover", "pair/recovery",
+		"pair/restore-mail", "pair/routine", "pair/maintenance")
 }
 
 func (s *site) build() {
@@ -232,7 +232,7 @@ func (s *site) repeatConnect() {
 }
 
 // changeSecret follows "Compromised Dovecot server or doveadm secret" in
-// docs/operations/security.md.
+// docs/pair/security.md.
 func (s *site) changeSecret() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "echo 'doveadm_password = \"0123456789abcdef\"' >/etc/dovecot/mailraft/secret.conf && "+

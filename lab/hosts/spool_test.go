@@ -281,9 +281,9 @@ func (s *spoolSite) awaitMirrored(messages int) {
 	s.awaitOnHost("host2", fmt.Sprintf("test $(find %s -type f ! -name '.*' 2>/dev/null | wc -l) = %d", copiesOfOtherServer, messages))
 }
 
-// sortSpam follows "Stop outgoing spam" in docs/operations/security.md.
+// sortSpam follows "Stop outgoing spam" in docs/pair/security.md.
 func (s *spoolSite) sortSpam(host string) {
-	guide := page.Read(s.t, "operations/security")
+	guide := page.Read(s.t, "pair/security")
 	s.runBlock(host, guide.Block("postsuper -h ALL"))
 	s.relay.setOpen(true)
 	s.runBlock(host, guide.Block("postsuper -d -"))
@@ -316,7 +316,7 @@ func (s *spoolSite) holdSpamOfDisconnectedServer() {
 	if !strings.Contains(out, "Kept 4 messages") || !strings.Contains(out, "WILL BE SENT in about 5") {
 		s.t.Error("the discard doesn't say what remains and when it will be sent")
 	}
-	s.runBlock("host2", page.Read(s.t, "operations/security").Block("takeover-queue --hold"))
+	s.runBlock("host2", page.Read(s.t, "pair/security").Block("takeover-queue --hold"))
 	s.awaitMirrored(0)
 	s.typeCommand("host2", `postqueue -f && sleep 2 && test $(postqueue -j | grep -c '"queue_name": "hold"') = 4`)
 	s.sortSpam("host2")

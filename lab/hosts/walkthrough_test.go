@@ -12,7 +12,7 @@ import (
 	"mailraft/lab/internal/page"
 )
 
-// TestWalkthroughOnDebian13 follows docs/install/walkthrough.md from one server to a
+// TestWalkthroughOnDebian13 follows docs/pair/install-by-hand.md from one server to a
 // pair, loses the first server, and replaces it with a clone of the survivor.
 // Users keep working after each snapshot, so both clones are stale when they join.
 func TestWalkthroughOnDebian13(t *testing.T) {
@@ -22,7 +22,7 @@ func TestWalkthroughOnDebian13(t *testing.T) {
 		return
 	}
 
-	w := &walkthrough{recipes: newRecipes(t), doc: page.Read(t, "install/walkthrough").Replace("eth0", "host0"), relay: startRelay(t)}
+	w := &walkthrough{recipes: newRecipes(t), doc: page.Read(t, "pair/install-by-hand").Replace("eth0", "host0"), relay: startRelay(t)}
 	w.buildOriginal()
 	copyPackage(t, packages+"/this", "host1", "host3")
 
@@ -38,7 +38,7 @@ func TestWalkthroughOnDebian13(t *testing.T) {
 	w.doc.CheckComplete("")
 }
 
-// walkthrough is a site that's built by following docs/install/walkthrough.md.
+// walkthrough is a site that's built by following docs/pair/install-by-hand.md.
 type walkthrough struct {
 	*recipes
 	doc   *page.Page
@@ -234,7 +234,7 @@ func (w *walkthrough) joinWithoutCleaningUp() {
 	w.followAdvice("host1", "2 preflight checks failed", "cannot reach", "must start without mail")
 }
 
-// reconfigureClone follows the numbered list under "Join the pair" in docs/install/walkthrough.md.
+// reconfigureClone follows the numbered list under "Join the pair" in docs/pair/install-by-hand.md.
 func (w *walkthrough) reconfigureClone() {
 	w.typeCommand("host1", "umask 077 && wg genkey >key")
 	keys := strings.NewReplacer(

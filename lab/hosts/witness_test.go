@@ -122,16 +122,16 @@ func TestStandalonePairWithPostfix(t *testing.T) {
 	}
 }
 
-// installTwoServers follows docs/standalone/bootstrap.md and docs/standalone/dovecot.md.
+// installTwoServers follows docs/queue/install.md and docs/pair/without-postfix.md.
 func installTwoServers(t *testing.T, packageDir string) *mailboxes {
 	a := &administrator{t: t, hasWitness: true}
 	t.Cleanup(a.printLogs)
 	a.writeNames()
 	a.createBoundary(packageDir)
-	install := page.Read(t, "install/package", "standalone/bootstrap")
+	install := page.Read(t, "queue/install")
 	rest := install.Section("Add a database, a domain and a mailbox")[0] + install.Section("Send a test message")[0]
 	if n := a.commands + strings.Count(rest, "\n"); n > maxCommands {
-		t.Errorf("docs/standalone/bootstrap.md needs %d commands with a witness, want at most %d", n, maxCommands)
+		t.Errorf("docs/queue/install.md needs %d commands with a witness, want at most %d", n, maxCommands)
 	}
 	a.typeCommand("host1", "mailraft boundary members | grep 'host3.*witness'")
 

@@ -21,10 +21,10 @@ import (
 
 const webhookKey = "thirty-two bytes for the webhook"
 
-// manageApplications applies the values in docs/standalone/applications.md, tries
+// manageApplications applies the values in docs/queue/applications.md, tries
 // them on every pod, and then removes them again.
 func manageApplications(r *release) {
-	guide := page.Read(r, "standalone/applications")
+	guide := page.Read(r, "queue/applications")
 	r.write("applications.yaml", guide.Block("webhooks:"))
 	r.write("trust.yaml", "extraEnv: [{name: SSL_CERT_FILE, value: /secrets/tls/tls.crt}]") // the endpoint uses it too
 	r.write("shop.webhook", "whsec_"+base64.StdEncoding.EncodeToString([]byte(webhookKey))+"\n")

@@ -230,7 +230,7 @@ func testSmartHostSettings(t *testing.T) {
 }
 
 func testRelayGuide(t *testing.T) {
-	out := render(t, page.Read(t, "standalone/relay").Block("smarthost:"))
+	out := render(t, page.Read(t, "queue/relay").Block("smarthost:"))
 	for _, want := range []string{
 		`"credential": "smarthost"`, `"tls": "verified"`, `"safety-net-hold-time": "1h"`,
 	} {
@@ -262,7 +262,7 @@ func testRestarts(t *testing.T) {
 
 func testPlatforms(t *testing.T) {
 	const sysctl = "net.ipv4.ip_unprivileged_port_start"
-	eks := page.Read(t, "standalone/kubernetes").Block("containerPorts:")
+	eks := page.Read(t, "queue/kubernetes").Block("containerPorts:")
 	for _, tt := range []struct {
 		values, text string
 		count        int

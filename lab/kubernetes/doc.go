@@ -1,5 +1,5 @@
 // Package kubernetes tests the Helm chart in deploy/helm. TestChart checks what
-// it renders, and TestScenarios follows docs/standalone/kubernetes.md on a real
+// it renders, and TestScenarios follows docs/queue/kubernetes.md on a real
 // cluster, counting the messages that are lost, duplicated or refused.
 //
 // "make kubernetes" starts the cluster with the script in this directory, and

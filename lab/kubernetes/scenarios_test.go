@@ -65,7 +65,7 @@ func TestScenarios(t *testing.T) {
 	if os.Getenv("K8S_DIR") == "" {
 		t.Skip(`needs a cluster; run "make kubernetes"`)
 	}
-	guide := page.Read(t, "standalone/kubernetes")
+	guide := page.Read(t, "queue/kubernetes")
 	dir := filepath.Join(os.Getenv("K8S_DIR"), "state", "work")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -250,10 +250,10 @@ func (r *release) startInTerminal(command string, want *regexp.Regexp) string {
 	return ""
 }
 
-// followRelayGuide applies the values in docs/standalone/relay.md, and has the
+// followRelayGuide applies the values in docs/queue/relay.md, and has the
 // smart host reject mail until it's held. Then it restores the previous values.
 func followRelayGuide(r *release) {
-	guide := page.Read(r, "standalone/relay")
+	guide := page.Read(r, "queue/relay")
 	values := r.read("values.yaml")
 	r.apply(strings.Replace(guide.Block("smarthost:"), "smarthost:\n", fmt.Sprintf("smarthost:\n  ca: %q\n", r.read("tls.crt")), 1))
 

@@ -11,7 +11,7 @@ import (
 )
 
 // This file generates a scenario's mail and checks its timing against
-// docs/reference/guarantees.md. Retries would hide an outage, so each member is
+// docs/queue/guarantees.md. Retries would hide an outage, so each member is
 // sent messages at a fixed rate, with only one attempt per message.
 
 const (

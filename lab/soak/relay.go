@@ -1,7 +1,7 @@
 package soak
 
 // This file sets up the relay as in "Set up three hosts" in
-// docs/standalone/relay.md, but on loopback ports and with a scripted provider.
+// docs/queue/relay.md, but on loopback ports and with a scripted provider.
 
 import (
 	"bytes"

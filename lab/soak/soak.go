@@ -43,7 +43,7 @@ const (
 	// maxDuplicates is how many extra copies an interruption may cause: one for
 	// each connection to the provider, plus a second of a member's deliveries
 	// that it hadn't recorded yet. See "When a message can arrive twice" in
-	// docs/reference/guarantees.md.
+	// docs/queue/guarantees.md.
 	maxDuplicates = providerConnections + providerRate/members
 )
 

@@ -54,7 +54,7 @@ func (l Layout) CheckSecret() error {
 		for _, match := range secretSetting.FindAllStringSubmatch(string(text), -1) {
 			if path := resolveRelative(cmp.Or(match[1], file), file); othersCan(path, 0o004) {
 				return fmt.Errorf("every account can read the doveadm_password in %s, which gives full access to both servers; "+
-					`keep it in a file with mode 600, as described in docs/operations/security.md`, path)
+					`keep it in a file with mode 600, as described in docs/pair/security.md`, path)
 			}
 		}
 	}

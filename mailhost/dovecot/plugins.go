@@ -15,7 +15,7 @@ import (
 // To the site's other plugins, a copy to Expunged or a mailbox created by
 // replication looks like something the user did. This file keeps those plugins
 // behaving as they did before setup, and rejects configurations where that
-// isn't possible. docs/install/plugins.md describes the remaining differences.
+// isn't possible. docs/pair/plugins.md describes the remaining differences.
 
 // pluginAdditions holds the template values for the site's plugins.
 type pluginAdditions struct {
@@ -140,7 +140,7 @@ func (a *configAdditions) warnAboutSkippedLimits(root, emptySlot string) {
 func (a *configAdditions) warnAboutFilesystemQuota() {
 	backends := slices.Concat(a.site.find("plugin/quota"), a.site.find("plugin/quota[0-9]"), a.site.find("quota */*driver"))
 	if slices.ContainsFunc(backends, func(s setting) bool { return strings.HasPrefix(s.value, "fs") }) {
-		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/install/plugins.md.`, a.KeepDeletedDays)
+		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/pair/plugins.md.`, a.KeepDeletedDays)
 	}
 }
 
@@ -227,7 +227,7 @@ func (a *configAdditions) checkFolderKeys() error {
 
 	return fmt.Errorf("replication does not support mail_crypt folder keys (%s), "+
 		"because merging folders after a failover would make their mail unreadable; use a global key (%s) instead; "+
-		`see "Encrypted mail" in docs/install/plugins.md`, curve, globalKey)
+		`see "Encrypted mail" in docs/pair/plugins.md`, curve, globalKey)
 }
 
 // pluginField matches the userdb fields, as printed by "doveadm user", that would

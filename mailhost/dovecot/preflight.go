@@ -40,7 +40,7 @@ func (a *configAdditions) checkStorage() error {
 		found.add("replication does not support mbox, because Dovecot cannot merge it after a failover; " +
 			`set "separator = /" in the inbox namespace, stop all mail delivery, ` +
 			`run "doveadm backup -u USER maildir:~/Maildir" for each user, then set the mail location to maildir:~/Maildir; ` +
-			`see "Convert mbox" in docs/standalone/dovecot.md`)
+			`see "Convert mbox" in docs/pair/dovecot.md`)
 	}
 	if homeIsMaildir.MatchString(cmp.Or(namespaceLocation(a.site, a.inboxSection), a.site.getFor("imap", "mail_location"))) {
 		found.add("%w", ErrHomeIsMaildir)
@@ -151,7 +151,7 @@ func (a *configAdditions) checkReplicator() error {
 	}
 	slices.Sort(parts)
 	return fmt.Errorf("mailraft's replication conflicts with Dovecot's replicator, which would restore deleted mail; "+
-		`on both servers, remove these settings: %s; see "Migrate from the Dovecot replicator" in docs/install/behind-postfix.md`,
+		`on both servers, remove these settings: %s; see "Migrate from the Dovecot replicator" in docs/pair/host-setup.md`,
 		strings.Join(slices.Compact(parts), ", "))
 }
 

@@ -169,7 +169,7 @@ func (a *configAdditions) addProxy() {
 	a.RequiresTLS = a.mustRequireTLS()
 	if paths := a.listIneffectiveTLSRules(); len(paths) > 0 {
 		a.addNote("Behind HAProxy, Dovecot 2.4 accepts logins without TLS wherever ssl isn't set to required, so check %s. "+
-			`See "Logins without TLS on Dovecot 2.4" in docs/install/clients.md.`, strings.Join(paths, " and "))
+			`See "Logins without TLS on Dovecot 2.4" in docs/pair/clients.md.`, strings.Join(paths, " and "))
 	}
 }
 
@@ -244,6 +244,6 @@ func (s *Setup) CheckCleartextLogins() error {
 		return nil
 	}
 	return fmt.Errorf("logins without TLS that are allowed by %s would fail, because Dovecot 2.4 needs ssl = required behind HAProxy; "+
-		`set that yourself, and keep your exceptions as shown under "Logins without TLS on Dovecot 2.4" in docs/install/clients.md`,
+		`set that yourself, and keep your exceptions as shown under "Logins without TLS on Dovecot 2.4" in docs/pair/clients.md`,
 		strings.Join(exceptions, " and "))
 }

@@ -45,7 +45,7 @@ func (a *configAdditions) warnAboutGlobalExpungers() {
 
 	if len(entries) > 0 {
 		a.addNote("Your global ACLs let other users expunge mail (%s), so files that are lost from those folders look like deleted "+
-			`messages and cause no warning. Remove the "e" right unless it's needed. See "Shared folders" in docs/operations/restore-mail.md.`,
+			`messages and cause no warning. Remove the "e" right unless it's needed. See "Shared folders" in docs/pair/restore-mail.md.`,
 			strings.Join(entries, ", "))
 	}
 }

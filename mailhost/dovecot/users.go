@@ -134,7 +134,7 @@ func (a *configAdditions) checkUserOverrides(ctx context.Context, users []string
 		if err == nil && a.Format != "mbox" && !reported["mail"] && a.mayUseMbox(fields) { // checkStorage reports the global setting
 			reported["mail"] = true
 			stricter.add("the mail format for %s is mbox or is autodetected, but replication does not support mbox; "+
-				`set a mail location that names the format, such as maildir:~/Maildir; see "Convert mbox" in docs/standalone/dovecot.md`, name)
+				`set a mail location that names the format, such as maildir:~/Maildir; see "Convert mbox" in docs/pair/dovecot.md`, name)
 		}
 	}
 

@@ -26,7 +26,7 @@ var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 const BaseSite = "dovecot-2.3"
 
 // sites lists all recordings: BaseSite, its Debian 13 equivalent, and the
-// setups in docs/install/installers.md. A "-prepared" variant has that page's
+// setups in docs/pair/installers.md. A "-prepared" variant has that page's
 // fixes applied.
 var sites = []string{BaseSite, "dovecot-2.4", "Debian", "Debian-prepared", "ISPConfig", "ISPmail", "iRedMail", "iRedMail-prepared",
 	"Mail-in-a-Box", "Modoboa"}

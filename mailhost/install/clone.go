@@ -105,7 +105,7 @@ func (h *host) checkClonedMailboxes(invited invitation, ownAddr string) error {
 	}
 	if n := h.countInboxMessages(); n > 0 {
 		return fmt.Errorf("the inboxes here contain %s, but a clone of the survivor must start without mail; move the mailboxes "+
-			`aside as shown under "Replace a server with a clone" in docs/install/walkthrough.md`, english.Plural(n, "message", ""))
+			`aside as shown under "Replace a server with a clone" in docs/pair/install-by-hand.md`, english.Plural(n, "message", ""))
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ You need to keep these in sync yourself. To test an account: mailraft host compa
 
 const mixedVersionsNote = `
 The servers run different versions of Dovecot, so its settings other than the authentication
-mechanisms are not compared. See docs/install/debian-13.md for how to check passwords and paths.
+mechanisms are not compared. See docs/pair/debian-13.md for how to check passwords and paths.
 `
 
 // comparison is the JSON output of Compare.

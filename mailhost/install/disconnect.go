@@ -146,7 +146,7 @@ func (h *host) warnAboutMariaDB() {
 	sources, _ := mariadb.ListSources(h.ctx) // the site may not use MariaDB
 	for _, s := range sources {
 		h.printf("\nMariaDB is still replicating from %s. Dropping a database there will also drop it here.\n"+
-			"See \"Stop MariaDB replication\" in docs/install/second-server.md.\n", s.Host)
+			"See \"Stop MariaDB replication\" in docs/pair/services.md.\n", s.Host)
 	}
 }
 
@@ -205,7 +205,7 @@ func (h *host) drainPostfix() error {
 		queued, stuck, err := drain.Flush(h.ctx)
 		if stuck > 0 { // still deferred or held after several flushes; it could take days
 			return false, fmt.Errorf(`the Postfix queue still has %s deferred or on hold (see "postqueue -p"); `+
-				`forward the mail to %s as shown in "Transfer the Postfix queue" in docs/install/uninstall.md, then rerun this command`,
+				`forward the mail to %s as shown in "Transfer the Postfix queue" in docs/pair/uninstall.md, then rerun this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
 		}
 

@@ -38,7 +38,7 @@ const (
 	confirmVirtualUsers = "virtual-users"
 )
 
-const startOverHint = `see "Cancel an unfinished installation" in docs/install/uninstall.md`
+const startOverHint = `see "Cancel an unfinished installation" in docs/pair/uninstall.md`
 
 // reportPreflight combines errs into a ConfigError with a numbered list of
 // failures, flattening joined errors and dropping duplicates. It returns nil if
@@ -299,6 +299,6 @@ func checkNetwork(confirmed []string, addrs ...string) error {
 		return nil
 	}
 	return fmt.Errorf("%s is a public address, and mail and webmail passwords are sent between the hosts in plain text; "+
-		"set up a tunnel (see docs/install/second-server.md) and use its addresses, or add --confirm %s",
+		"set up a tunnel (see docs/pair/services.md) and use its addresses, or add --confirm %s",
 		addrs[i], strings.Join(append(slices.Clone(confirmed), confirmPlainText), ","))
 }

@@ -44,7 +44,7 @@ func Recover(ctx context.Context, o Options) error { return runOnHost(ctx, o, (*
 func (h *host) recoverPair() error {
 	if !hostconfig.IsConnected() || len(h.saved.Servers) != 2 {
 		return errors.New(`this host is not one of a pair's mail servers; ` +
-			`see "A pair has lost two hosts" in docs/operations/disaster-recovery.md`)
+			`see "A pair has lost two hosts" in docs/pair/recovery.md`)
 	}
 	h.useSavedPair()
 
@@ -52,7 +52,7 @@ func (h *host) recoverPair() error {
 	// would create a rival cluster.
 	if h.status.Member.IsLeftOut {
 		return reportPreflight(errors.New(`the cluster has already been recovered without this server; ` +
-			`see "Rejoin hosts that come back" in docs/operations/disaster-recovery.md`))
+			`see "Rejoin hosts that come back" in docs/queue/recovery.md`))
 	}
 
 	// Don't suggest a confirmation while the other hosts may still be in use.
@@ -84,7 +84,7 @@ func (h *host) recoverPair() error {
 		h.printf("Warning: mail from the other server's Postfix queue is waiting for \"mailraft host takeover-queue\": %v\n", err)
 	}
 	h.println(`This server is now serving all users, and stores their mail on a single disk. Keep the lost hosts from booting.
-To rebuild the pair, see "A pair has lost two hosts" in docs/operations/disaster-recovery.md.`)
+To rebuild the pair, see "A pair has lost two hosts" in docs/pair/recovery.md.`)
 	return nil
 }
 

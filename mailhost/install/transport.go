@@ -101,7 +101,7 @@ func (h *host) checkGuessedRecipients(routes postfix.Routes) error {
 	if err == nil || h.hasConfirmedVirtualUsers() {
 		return nil
 	}
-	return fmt.Errorf(`%w; if that works, add --confirm %s; otherwise see "Usernames without a domain" in docs/install/installers.md`,
+	return fmt.Errorf(`%w; if that works, add --confirm %s; otherwise see "Usernames without a domain" in docs/pair/installers.md`,
 		err, strings.Join(append(slices.Clone(h.Confirmations), confirmVirtualUsers), ","))
 }
 

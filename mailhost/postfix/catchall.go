@@ -21,7 +21,7 @@ import (
 
 // aliasAdvice names the replacement for all of them. Aliases are expanded
 // before Postfix chooses a transport, so they keep working.
-const aliasAdvice = `see "Move catch-alls to virtual_alias_maps" in docs/install/installers.md`
+const aliasAdvice = `see "Move catch-alls to virtual_alias_maps" in docs/pair/installers.md`
 
 // checkLocalOverrides rejects the settings of local(8) that stop working when
 // we set mailbox_transport, which takes precedence over them.

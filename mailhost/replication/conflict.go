@@ -130,7 +130,7 @@ To keep the passive server's mail, move the user's mail directory aside on the a
 To keep the active server's mail, and delete the passive server's after 7 days, run:
     %s
 If you suspect ransomware, power off the active server instead.
-See "Messages differ between the servers" in docs/operations/restore-mail.md.`,
+See "Messages differ between the servers" in docs/pair/restore-mail.md.`,
 		phrase.ShellCommand("doveadm fetch -u", j.user, "text", "guid", j.checkpoint.Conflict),
 		phrase.ShellCommand("mailraft dovecot recover", j.user),
 		phrase.ShellCommand("mailraft dovecot accept-loss --confirm", j.user, j.user))

@@ -71,7 +71,7 @@ func (j *job) verifyActivePath(path string) {
 // points to the docs because the right steps depend on the installation. On a
 // pair of servers without watchdogs, the cluster doesn't resubmit mail
 // automatically.
-const MissingDiskHint = `see "The mail disk is missing" in docs/operations/failover.md`
+const MissingDiskHint = `see "The mail disk is missing" in docs/pair/recovery.md`
 
 // checkMounts returns an error if the mailbox is under any of j.Unmounted, each
 // server's mount points whose disk is missing. That error also wraps any

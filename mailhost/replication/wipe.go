@@ -133,6 +133,6 @@ func (j *job) countExplainedAbsences(ctx context.Context, all copies, f statusBy
 // describeWipe tells an admin what to do about a wiped mailbox.
 func (j *job) describeWipe() string {
 	return fmt.Sprintf("Mailbox %s had %d messages at %s, but most are gone from both servers.\n"+
-		`See "Mail is gone from both servers" in docs/operations/restore-mail.md.`,
+		`See "Mail is gone from both servers" in docs/pair/restore-mail.md.`,
 		j.user, j.checkpoint.Inventory.Lost, j.checkpoint.Inventory.At.Format(time.DateTime))
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // BenchmarkSigning measures what a DKIM signature adds to a delivery attempt, for
-// docs/install/sizing.md. It reports CPU time, which a busy machine affects less.
+// docs/development/measurements.md. It reports CPU time, which a busy machine affects less.
 func BenchmarkSigning(b *testing.B) {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {

@@ -22,7 +22,7 @@ var ErrUnusable = errors.New("this data directory must not be used")
 // majority was restored from snapshots without noticing, the rejected member is
 // the intact one, and we can't tell that from a restored or cloned one.
 const NewestMailWarning = "if the other hosts were restored from snapshots or backups, its host may have the newest mail, " +
-	`so keep its disk and see "Two restored hosts reject the intact one" in docs/operations/disaster-recovery.md`
+	`so keep its disk and see "Two restored hosts reject the intact one" in docs/queue/recovery.md`
 
 // fileUnusable marks a data directory as unusable and contains the reason. The
 // mark keeps the member from starting even when the peers that rejected it

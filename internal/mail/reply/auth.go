@@ -55,7 +55,7 @@ var (
 	AuthUnavailable = define(Auth, 454, "4.7.0", "Temporary authentication failure, try again later")
 
 	// AuthBlocked is sent when there have been
-	// [too many failed attempts](configuration.md#brute-force-protection) in the last 30 to 60 minutes.
+	// [too many failed attempts](../queue/receiving.md#brute-force-protection) in the last 30 to 60 minutes.
 	// The password isn't checked.
 	AuthBlocked = define(Auth, 454, "4.7.0", "Too many failed authentications, try again later")
 )
@@ -79,7 +79,7 @@ var (
 
 	// AuthorDenied is sent when the client's senders are restricted, and
 	// the header has [an address of yours that the user may not
-	// use](configuration.md#sender-restrictions).
+	// use](../queue/receiving.md#sender-restrictions).
 	AuthorDenied = define(Message, 550, "5.7.1", "You may not use %s in the %s header")
 
 	// AuthorTooLong is sent when the client's senders are restricted, and

@@ -50,7 +50,7 @@ var (
 
 	// ShareUsed is sent when free disk space is below twice `disk.space-medium` and
 	// the client's network or user is
-	// [using more space than remains free](../operations/safety-net.md#plan-disk-space).
+	// [using more space than remains free](../queue/disk-space.md#plan-disk-space).
 	ShareUsed = define(Data, 452, "4.3.1", "Disk space is low and you have used up your share, try again later").
 			enforcingSetting("space-medium")
 

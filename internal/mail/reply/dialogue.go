@@ -7,7 +7,7 @@ var (
 
 	// Busy is sent when the session limit has been reached and [no session can
 	// be
-	// evicted](../operations/security.md#denial-of-service-and-malicious-input).
+	// evicted](../queue/security.md#denial-of-service-and-malicious-input).
 	Busy = define(Connect, 421, "4.7.0", "Too many connections, try again later").enforcingSetting("sessions-max")
 
 	// BusyClient is sent when the client has too many concurrent sessions.
@@ -16,7 +16,7 @@ var (
 
 	// ConnectionRate is sent when the client exceeds its connection rate limit.
 	// A frontend also has [a fixed limit of its
-	// own](../standalone/frontend.md#connection-rate-limit).
+	// own](../queue/frontend.md#connection-rate-limit).
 	ConnectionRate = define(Connect, 421, "4.7.0", "Too many new connections from your address, try again later").
 			enforcingSetting("connection-rate")
 

@@ -124,7 +124,7 @@ var (
 	ServerDefers = define(RcptTo, 450, "4.2.0", "Recipient deferred by mailbox server: %s")
 
 	// NotVerified is sent when the mailbox server for a
-	// [verified domain](configuration.md#recipient-verification) times out or is
+	// [verified domain](../queue/recipients.md#recipient-verification) times out or is
 	// rejecting all recipients.
 	NotVerified = define(RcptTo, 450, "4.1.1", "Recipient verification unavailable, try again later")
 

@@ -30,7 +30,7 @@ var (
 )
 
 // Read loads and concatenates the named documents. For example,
-// "standalone/bootstrap" refers to docs/standalone/bootstrap.md. The calling
+// "queue/install" refers to docs/queue/install.md. The calling
 // test's package must be two levels below the repository root, like lab/hosts.
 func Read(t testing.TB, names ...string) *Page {
 	t.Helper()

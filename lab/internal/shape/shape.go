@@ -75,7 +75,7 @@ func (s Topology) Hosts() int {
 }
 
 // Copies returns the number of disks that must hold a message before it's
-// acknowledged, according to docs/reference/guarantees.md.
+// acknowledged, according to docs/queue/guarantees.md.
 func (s Topology) Copies() int { return max(2, s.Size/2+1) }
 
 // IsWitness reports whether host is the witness.

@@ -15,7 +15,7 @@ import (
 )
 
 // This file tracks which mail the user should have during a history, and checks
-// the guarantees in docs/operations/failover.md:
+// the guarantees in docs/pair/failover.md:
 //
 //  1. Mail that the user hasn't deleted is in a folder, unless a fault
 //     destroyed its only copy.

@@ -50,7 +50,7 @@ func (p *Pair) checkPlugins(ctx context.Context, active side) (mismatch error) {
 		}
 		if known.Mismatch != "" {
 			mismatch = fmt.Errorf(`on the %s server, %s and reload Dovecot; `+
-				`then see "Rebuild unreadable replicas" in docs/install/plugins.md`, role, known.Mismatch)
+				`then see "Rebuild unreadable replicas" in docs/pair/plugins.md`, role, known.Mismatch)
 		}
 	}
 	return mismatch
@@ -60,7 +60,7 @@ func (p *Pair) checkPlugins(ctx context.Context, active side) (mismatch error) {
 const suspectsFile = "suspects"
 
 var errSuspect = errors.New(`mail may have been replicated with the wrong plugins; ` +
-	`see "Rebuild unreadable replicas" in docs/install/plugins.md`)
+	`see "Rebuild unreadable replicas" in docs/pair/plugins.md`)
 
 // suspectJobsSince records which mailboxes have had a job since the given time.
 // They're reported as failed until their next reseed. We leave that to the

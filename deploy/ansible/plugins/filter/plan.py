@@ -7,9 +7,10 @@ settings from roles/mailraft/vars/main.yml. They have no side effects.
 import ipaddress
 import re
 
-WALKTHROUGH = "/usr/share/doc/mailraft/docs/install/walkthrough.md"
-RECIPES = "/usr/share/doc/mailraft/docs/install/second-server.md"
-RECOVERY = "/usr/share/doc/mailraft/docs/operations/disaster-recovery.md"
+WALKTHROUGH = "/usr/share/doc/mailraft/docs/pair/install-by-hand.md"
+RECIPES = "/usr/share/doc/mailraft/docs/pair/services.md"
+RECOVERY = "/usr/share/doc/mailraft/docs/queue/recovery.md"
+PAIR_RECOVERY = "/usr/share/doc/mailraft/docs/pair/recovery.md"
 RENAME = "Give the server another DNS name in /etc/hosts and in Postfix's myhostname, keeping its short hostname."
 
 # What the new server gets, if the existing one has it.
@@ -223,7 +224,7 @@ class Pair:
         if wanted and (wanted not in self.hosts or not self.is_paired):
             yield f"{wanted} isn't part of an existing pair, so it can't be replaced."
         if self.replaces_server and self.replaces_witness:
-            yield f"Two hosts are missing. See 'A pair has lost two hosts' in {RECOVERY}."
+            yield f"Two hosts are missing. See 'A pair has lost two hosts' in {PAIR_RECOVERY}."
         elif self.replaces_server or self.replaces_witness:
             name = self.target_name if self.replaces_server else self.witness_name
             host = self.hosts[name]

@@ -1,5 +1,5 @@
 ---
-# These settings are described in docs/install/ansible.md.
+# These settings are described in docs/pair/install.md.
 mailraft_package: "{{ inventory_dir }}/mailraft_*.deb"
 mailraft_address: "{{ ansible_host | default(inventory_hostname) }}"
 
