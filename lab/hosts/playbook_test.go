@@ -287,7 +287,7 @@ func TestPlaybookForStandalone(t *testing.T) {
 		return
 	}
 	p := newPlaybookSite(t, packages, "root")
-	blocks := p.doc.Section("Create a standalone cluster")
+	blocks := p.doc.Section("Create the cluster with Ansible")
 	inventory, command := blocks[0], blocks[1]
 
 	p.stage("prepare", func() {
