@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -13,6 +14,9 @@ import (
 
 	"mailraft/admin/admintest"
 	"mailraft/admin/api"
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail/ops"
 )
 
 type emptyBackup struct{}
@@ -51,5 +55,20 @@ func TestRepeatedRequestsAreLoggedOnce(t *testing.T) {
 	s.logged.clearedAt = s.logged.clearedAt.Add(-2 * accessLogWindow)
 	if send("ann", "GET", "/v1/messages?state=all") == "" {
 		t.Error("request was not logged again after accessLogWindow")
+	}
+}
+
+// 0.9.0 stored such addresses, and the helpdesk can read the status.
+func TestStatusHidesALoginInACopysAddress(t *testing.T) {
+	b := admintest.New(t)
+	b.Must(command.KindDatabase, command.DatabaseChange{
+		Op:     ops.Put,
+		Name:   "DB2",
+		Copies: []tables.Copy{{Name: "a", Addr: "lmtp://ann:s3cret@mbx.test:24"}},
+	})
+
+	status := string(get[json.RawMessage](t, newClient(t, b), "/v1/status"))
+	if strings.Contains(status, "s3cret") || !strings.Contains(status, "lmtp://...@mbx.test:24") {
+		t.Errorf("the address isn't redacted: %s", status)
 	}
 }

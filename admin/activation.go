@@ -115,7 +115,7 @@ func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, acti
 	resp.Warnings = activationWarnings(c.view, d, *d.Copy(req.Copy), start, c.now)
 
 	if isKnownHealthy(c.view, d, req.Copy) && req.DryRun { // a real activation mustn't wait for a dead member's report
-		if text := c.Host.Reports(c.ctx).Own().CopyErrors[d.Copy(req.Copy).Addr]; text != "" {
+		if text := c.Host.Reports(c.ctx).Own().CopyErrors[d.Copy(req.Copy).Addr.Redacted()]; text != "" {
 			resp.Warnings = append(resp.Warnings, "copy "+req.Copy+" is not responding, so delivery may stop: "+text)
 		}
 	}

@@ -53,6 +53,8 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		described := api.DatabaseCopy{Copy: c, Unreplicated: d.ReplicationOf(c.Name).Unreplicated}
+		described.Addr = c.Addr.Redacted() // 0.9.0 stored addresses with a password, although they never worked
+
 		isOfCopy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }
 		if i := slices.IndexFunc(records, isOfCopy); i >= 0 {
 			r := records[i]

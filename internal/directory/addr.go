@@ -79,6 +79,9 @@ func (a Addr) String() string {
 	return string(a)
 }
 
+// Redacted is like String, for JSON and other encodings that don't call it.
+func (a Addr) Redacted() Addr { return Addr(a.String()) }
+
 // CheckNoLogin returns an error if a has a login or query.
 func (a Addr) CheckNoLogin() error {
 	if a.String() != string(a) {

@@ -61,7 +61,7 @@ func CopyErrors(w *activemanager.Watch) map[directory.Addr]string {
 	errs := map[directory.Addr]string{}
 	for _, f := range w.Findings() {
 		if !f.Healthy {
-			errs[f.Addr] = cmp.Or(f.Text, "no response")
+			errs[f.Addr.Redacted()] = cmp.Or(f.Text, "no response")
 		}
 	}
 	return errs
