@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/http/httptest"
 	"net/smtp"
 	"os"
 	"path/filepath"
@@ -63,6 +64,15 @@ hosts = ["127.0.0.1"]
 user = %[7]q
 password-file = "%[4]s/provider.password"
 
+[[deliver.dkim]]
+domain = "example.org"
+selector = "relay"
+key-file = "%[4]s/dkim.pem"
+
+[deliver.webhook.shop]
+url = %[12]q
+secret-file = "%[4]s/shop.webhook"
+
 [cluster]
 listen = %[8]q
 join-secret-file = "%[4]s/join-secret"
@@ -76,22 +86,31 @@ m3 = %[11]q
 	settingsTemplate = `{
   "parameters": {"safety-net-hold-time": "5m", "message-expiration-timeout": "20m", "tracking-hold-time": "1h",
     "tracking-subjects": "false"},
-  "next_hops": [{"address": %[1]q, "credential": "provider", "rate": "%[2]d/1s", "connections_max": %[3]d}],
+  "next_hops": [{"address": %[1]q, "credential": "provider", "rate": "%[2]d/1s", "connections_max": %[3]d, "dkim": ["example.org"]}],
+  "applications": [
+    {"name": "shop", "senders": ["shop@example.org"], "webhook": "shop", "webhook_successes": true},
+    {"name": "billing", "senders": ["billing@example.org"]},
+    {"name": "newsletter", "senders": ["newsletter@example.org"]}
+  ],
   "domains": [{"name": "*", "kind": "relay", "next_hop": %[1]q}]
 }
 `
 )
 
-// A relay is the cluster and its provider.
+// A relay is the cluster, its provider and the endpoint of its webhook.
 type relay struct {
 	loopback.Boundary
 	provider *provider.Provider
 	roots    *x509.CertPool // trusts the certificate that the members and the provider share
-	password string         // the application's
+	password string         // of every application
+
+	dkimRecord string
+	events     *receiver
+	webhook    *httptest.Server
 }
 
 func startRelay(ctx context.Context, exe, dir string) (*relay, error) {
-	r := &relay{roots: x509.NewCertPool(), password: rand.Text()}
+	r := &relay{roots: x509.NewCertPool(), password: rand.Text(), events: newReceiver()}
 	r.Exe, r.Dir = exe, dir
 	certPEM, keyPEM, err := newCertificate()
 	if err != nil {
@@ -103,15 +122,23 @@ func startRelay(ctx context.Context, exe, dir string) (*relay, error) {
 	}
 	r.roots.AddCert(cert.Leaf)
 
+	var dkimKey []byte
+	if dkimKey, r.dkimRecord, err = newDKIMKey(); err != nil {
+		return nil, err
+	}
+
 	account := provider.Account{User: providerUser, Secret: rand.Text()}
 	if r.provider, err = provider.Start("127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{cert}}, account); err != nil {
 		return nil, err
 	}
 	r.provider.OnDelivery(func(provider.Delivery) { time.Sleep(providerDelay) })
+	r.webhook = httptest.NewServer(r.events)
 
 	for name, text := range map[string][]byte{
 		"tls.crt":           certPEM,
 		"tls.key":           keyPEM,
+		"dkim.pem":          dkimKey,
+		"shop.webhook":      []byte(r.events.secret),
 		"provider.password": []byte(account.Secret),
 		"join-secret":       []byte(rand.Text() + rand.Text() + rand.Text()),
 		"settings.json":     fmt.Appendf(nil, settingsTemplate, "smtp://"+r.provider.Addr(), providerRate, providerConnections),
@@ -131,12 +158,14 @@ func startRelay(ctx context.Context, exe, dir string) (*relay, error) {
 func (r *relay) stop() {
 	r.Stop()
 	r.provider.Close()
+	r.webhook.Close()
 }
 
-func (r *relay) formCluster(ctx context.Context) error {
-	_, err := program.Run(ctx, r.password+"\n", r.Exe, "user", "add", "--file", r.Dir+"/users", "app", "--sender", "@example.org")
-	if err != nil {
-		return err
+func (r *relay) formCluster(ctx context.Context) (err error) {
+	for _, name := range applications {
+		if _, err := program.Run(ctx, r.password+"\n", r.Exe, "user", "add", "--file", r.Dir+"/users", name); err != nil {
+			return err
+		}
 	}
 
 	var addrs [members]string
@@ -149,7 +178,7 @@ func (r *relay) formCluster(ctx context.Context) error {
 	r.EditConfig = func(i int, _ string) string {
 		m := r.Members[i]
 		return fmt.Sprintf(configTemplate, m.Name, dataDir(m), m.Socket, r.Dir, m.HTTP, m.SMTP, providerUser,
-			addrs[i], addrs[0], addrs[1], addrs[2])
+			addrs[i], addrs[0], addrs[1], addrs[2], r.webhook.URL)
 	}
 	for i := range members {
 		if err := r.CreateMember(loopback.Placement{Name: fmt.Sprint("m", i+1)}); err != nil {
@@ -180,11 +209,11 @@ func (r *relay) formCluster(ctx context.Context) error {
 func dataDir(m *loopback.Member) string { return filepath.Join(m.Dir, "data") }
 
 // logIn starts an application's SMTP session.
-func (r *relay) logIn(c *smtp.Client) error {
+func (r *relay) logIn(c *smtp.Client, application string) error {
 	if err := c.StartTLS(&tls.Config{RootCAs: r.roots, ServerName: "127.0.0.1"}); err != nil {
 		return err
 	}
-	return c.Auth(smtp.PlainAuth("", "app", r.password, "localhost"))
+	return c.Auth(smtp.PlainAuth("", application, r.password, "localhost"))
 }
 
 // quietTime is how long we allow for a change to reach every member.

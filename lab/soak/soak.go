@@ -15,6 +15,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"sync"
 	"time"
 
 	"mailraft/internal/await"
@@ -102,46 +103,34 @@ func (r *relay) runRound(ctx context.Context, f fault, length time.Duration) (ta
 	ctx, cancel := context.WithTimeout(ctx, length)
 	defer cancel()
 
-	sender := &ledger.Sender{
-		Ledger:     ledger.New(),
-		From:       "app@example.org",
-		Login:      r.logIn,
-		Sessions:   sessions,
-		Interval:   sessionInterval,
-		RetryDelay: 200 * time.Millisecond,
-		Timeout:    2 * maxFaultTime, // so that no transaction is left with a paused member
-		Recipient:  func(n int) string { return fmt.Sprintf("user%d@example.com", n) },
-		Size:       func(int) int { return minSize + rand.N(maxSize-minSize) },
-	}
-	for _, m := range r.Members {
-		sender.Targets = append(sender.Targets, m.SMTP)
-	}
-	sent := make(chan struct{})
-	go func() {
-		defer close(sent)
-		sender.Run(ctx)
-	}()
+	sent := ledger.New()
+	var sending sync.WaitGroup
+	sending.Go(func() { r.sendMail(ctx, sent) })
 
 	var err, stallErr error
 	wasInjected := await.Sleep(ctx, length/4)
 	if wasInjected {
 		err = f.inject(r, func() {
-			stallErr = f.wait(ctx, rand.N(min(length/2, maxFaultTime)), sender.Ledger.Accepted)
+			stallErr = f.wait(ctx, rand.N(min(length/2, maxFaultTime)), sent.Accepted)
 		})
 	}
-	<-sent
+	sending.Wait()
 	if err == nil {
 		err = r.settle(!f.noFlush)
 	}
 
-	t, auditErr := audit(sender.Ledger.Entries(), r.provider.TakeDeliveries(), f.duplicates, err == nil /* isSettled */)
-	if replies := sender.Ledger.Rejections(); len(replies) > 0 {
+	received := r.provider.TakeDeliveries()
+	t, auditErr := audit(sent.Entries(), received, f.duplicates, err == nil /* isSettled */)
+	if err == nil { // otherwise, events may still be queued
+		err = r.events.audit(received)
+	}
+	if replies := sent.Rejections(); len(replies) > 0 {
 		err = errors.Join(err, fmt.Errorf("the relay rejected valid mail: %s", replies[0]))
 	}
 	if t.accepted == 0 && wasInjected { // a round that was cut short may have sent nothing
 		err = errors.Join(err, errors.New("the relay accepted no mail"))
 	}
-	return t, errors.Join(err, stallErr, auditErr)
+	return t, errors.Join(err, stallErr, auditErr, auditSignatures(received, r.dkimRecord))
 }
 
 // wait lets f last for a second plus d, or until ctx is done. It fails if that

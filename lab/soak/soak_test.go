@@ -2,7 +2,9 @@ package soak
 
 import (
 	"errors"
+	"net/http/httptest"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -35,6 +37,23 @@ func TestRoundFindsLostMail(t *testing.T) {
 	got, err := r.runRound(t.Context(), drop, 5*time.Second)
 	if !errors.Is(err, errLost) || got.lost != dropped {
 		t.Errorf("after dropping %d messages: %v, error %v", dropped, got, err)
+	}
+	if errors.Is(err, errUnsigned) || errors.Is(err, errNoEvent) {
+		t.Errorf("the mail that wasn't dropped: %v", err)
+	}
+}
+
+func TestAuditNeedsSignaturesAndEvents(t *testing.T) {
+	received := []provider.Delivery{{From: webhookSender, Text: ledger.Marker + ": 1\r\n\r\nbody\r\n"}}
+	if err := auditSignatures(received, ""); !errors.Is(err, errUnsigned) {
+		t.Errorf("unsigned mail: %v", err)
+	}
+
+	r := newReceiver()
+	unsigned := strings.NewReader(`{"data": {"message_id": "<1@ledger.invalid>"}}`)
+	r.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("POST", "/", unsigned))
+	if err := r.audit(received); !errors.Is(err, errNoEvent) {
+		t.Errorf("an unsigned event: %v", err)
 	}
 }
 
