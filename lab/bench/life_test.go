@@ -72,6 +72,13 @@ func exampleReport() report {
 			{System: "mailraft", Scenario: s, Runs: []ScenarioRun{{Rate: 200, Latency: 8 * time.Millisecond}}},
 		})
 	}
+	for _, s := range relayScenarios {
+		r.relayed = append(r.relayed, []ScenarioResults{
+			{System: "Postfix, same hash", Scenario: s, Runs: []ScenarioRun{{Rate: 20}}},
+			{System: "Postfix, tuned", Scenario: s, Runs: []ScenarioRun{{Rate: 200}}},
+			{System: "mailraft", Scenario: s, Runs: []ScenarioRun{{Rate: 100}}},
+		})
+	}
 	r.congested = r.delivered[0]
 	for i, system := range []string{"Postfix", "mailraft"} {
 		run := Run{Messages: 100 * (i + 1), Time: time.Second}
@@ -112,7 +119,7 @@ func TestReportWritesPageChartAndReadme(t *testing.T) {
 		t.Fatal(err)
 	}
 	after := read(filepath.Join(root, "README.md"))
-	for _, figure := range []string{"**200 messages per second**", "2.0 times", "**8 ms**", "**0.6 s**"} {
+	for _, figure := range []string{"**200 messages per second**", "2.0 times", "**5.0 times**", "0.5 times", "**0.25 times**", "**0.6 s**"} {
 		if !strings.Contains(after, figure) {
 			t.Errorf("the README is missing %q", figure)
 		}

@@ -39,13 +39,16 @@ const (
 var (
 	relayScenarios = []Scenario{
 		relayed(Scenario{Name: "app1", Title: "Login per message, 1 client", Sessions: 1, Applications: 1}),
-		relayed(Scenario{Name: "app20", Title: "Login per message, 20 clients", Sessions: 20, Applications: 1}),
+		busyRelay,
 		relayed(Scenario{Name: "bulk", Title: "One logged-in connection", Sessions: 1, Applications: 1, ReusesConnection: true}),
 		relayed(Scenario{
 			Name: "signed", Title: "Ten applications, DKIM, rate limit",
 			Sessions: 20, Applications: applications, HasPolicy: true,
 		}),
 	}
+
+	// busyRelay is the workload that the README quotes.
+	busyRelay = relayed(Scenario{Name: "app20", Title: "Login per message, 20 clients", Sessions: 20, Applications: 1})
 
 	// relayWarmUp logs each application in to each of the three members twice.
 	relayWarmUp = Scenario{

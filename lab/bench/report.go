@@ -173,19 +173,6 @@ func (r report) resultsFor(s Scenario) (postfix, mailraft ScenarioResults) {
 	return systems[0], systems[1]
 }
 
-// summary returns the README's paragraph on throughput, latency and failover time.
-func (r report) summary() string {
-	postfix, busy := r.resultsFor(realMail)
-	_, idle := r.resultsFor(idleMail)
-	return fmt.Sprintf(summaryText, runtime.NumCPU(), busy.median(busy.result), busy.ratio(postfix),
-		idle.median(idle.result), r.figures.Accepts.Seconds())
-}
-
-const summaryText = "With three members and the load generator sharing %d CPU cores, the queue on its own " +
-	"[delivers](docs/development/benchmarks.md) **%.0f messages per second** (STARTTLS, 75 KB average size, %.1f times the throughput " +
-	"of single-disk Postfix). On an idle cluster, a message reaches the mailbox server in **%.0f ms**. " +
-	"The cluster resumes accepting mail **%.1f s** after the leader is killed."
-
 // bars returns a chart bar for each comparison with Postfix.
 func (r report) bars() []bar {
 	var bars []bar
