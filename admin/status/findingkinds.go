@@ -108,7 +108,7 @@ var knownFindings = map[api.FindingKind]findingInfo{
 		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
 		fixes: []fix{advise("Power off any clone first, then send the mirrored mail",
 			"mailraft host takeover-queue --confirm send-stale").
-			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/queue/recovery.md.`)},
+			withEffect(`Some recipients may get duplicates. See "Stop a clone of a server" in docs/pair/recovery.md.`)},
 	},
 	api.FindingProxyDown: {
 		text: "HAProxy is not responding", part: proxyPart, condition: failedCondition("not responding"),

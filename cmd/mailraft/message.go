@@ -41,7 +41,7 @@ func messageCommand() *cli.Command {
 		trackCommand(),
 		messageExportCommand(),
 		messageChange(ops.Retry, "retry delivery of messages now"),
-		messageChange(ops.Suspend, "suspend delivery of messages; attempts in progress continue, and suspended messages do not expire"),
+		messageChange(ops.Suspend, "suspend delivery of messages, and stop attempts in progress; suspended messages do not expire"),
 		messageChange(ops.Resume, "resume delivery of suspended or poison messages"),
 		messageChange(ops.Bounce, "bounce messages for all pending recipients",
 			stringFlag("text",

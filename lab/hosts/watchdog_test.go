@@ -347,7 +347,7 @@ func (s *site) stayHealthy() {
 // maxLines limits how many log lines the probes may cause per server per hour.
 const maxLines = 700
 
-// countLogLines prints the figures for docs/pair/monitoring.md, and
+// countLogLines prints how many lines the health checks log, and
 // checks that the probes don't log in.
 func (s *site) countLogLines() {
 	s.awaitHealthy()

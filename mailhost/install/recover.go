@@ -52,7 +52,7 @@ func (h *host) recoverPair() error {
 	// would create a rival cluster.
 	if h.status.Member.IsLeftOut {
 		return reportPreflight(errors.New(`the cluster has already been recovered without this server; ` +
-			`see "Rejoin hosts that come back" in docs/queue/recovery.md`))
+			`see "Rejoin the lost hosts" in docs/pair/recovery.md`))
 	}
 
 	// Don't suggest a confirmation while the other hosts may still be in use.
