@@ -19,9 +19,6 @@ import (
 	"mailraft/lab/internal/build"
 )
 
-// lastRelease is the commit of version 0.9.0.
-const lastRelease = "5e0dc65d4fbe86f16f5c38118545aea7d8cfabd7"
-
 // TestLastRelease runs this version together with the real previous one, which
 // has an older log entry format.
 func TestLastRelease(t *testing.T) {
@@ -37,30 +34,15 @@ func TestLastRelease(t *testing.T) {
 	})
 }
 
-// buildLastRelease compiles lastRelease from Git history and returns the
-// binary's path. It skips the test if the commit isn't available.
+// buildLastRelease compiles the previous release and returns the binary's path.
 func buildLastRelease(t *testing.T) string {
 	t.Helper()
-	root, err := build.Root()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if out, err := exec.Command("git", "-C", root, "cat-file", "-e", lastRelease+"^{commit}").CombinedOutput(); err != nil {
-		t.Skipf("cannot find commit %s; use a Git clone with full history (git fetch --unshallow): %v: %s", lastRelease, err, out)
-	}
-
-	dir := t.TempDir()
-	archive, path := filepath.Join(dir, "source.tar"), filepath.Join(dir, "mailraft")
-	for _, args := range [][]string{
-		{"git", "-C", root, "archive", "-o", archive, lastRelease},
-		{"tar", "-C", dir, "-xf", archive},
-		{"go", "-C", dir, "build", "-buildvcs=false", "-o", path, "./cmd/mailraft"},
-	} {
-		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOGC=400")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v\n%s", cmd, err, out)
-		}
+	source := build.CheckOutLastRelease(t)
+	path := filepath.Join(source, "mailraft")
+	cmd := exec.CommandContext(t.Context(), "go", "-C", source, "build", "-buildvcs=false", "-o", path, "./cmd/mailraft")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOGC=400")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
 	}
 	return path
 }

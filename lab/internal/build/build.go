@@ -4,7 +4,8 @@
 //
 // [Mailraft] builds the binaries. An [Edit] describes one patch, which is
 // applied through the go command's -overlay flag without touching the checkout.
-// Commonly used sets of edits are in variants.go.
+// Commonly used sets of edits are in variants.go. The upgrade tests get the
+// previous release from [CheckOutLastRelease].
 //
 // The package runs the go command, so it only works inside the source tree.
 package build

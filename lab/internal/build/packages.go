@@ -38,10 +38,15 @@ func Packages(dir, version, formats string, edits ...Edit) error {
 		return err
 	}
 
-	// Save minutes by using the installed Go version, and flags for which most
-	// packages are already cached.
+	// Replacing the default, -trimpath, lets us reuse what the tests have compiled.
+	return makePackages(root, dir, version, formats, "-overlay="+overlay)
+}
+
+// makePackages runs "make packages" in root, and copies the results to dir. It
+// saves minutes by using the installed Go version.
+func makePackages(root, dir, version, formats, buildFlags string) error {
 	cmd := exec.Command("make", "-C", root, "packages", "ARCHITECTURES="+runtime.GOARCH, "FORMATS="+formats,
-		"PACKAGE_GO="+runtime.Version(), "VERSION="+version, "BUILDFLAGS=-overlay="+overlay)
+		"PACKAGE_GO="+runtime.Version(), "VERSION="+version, "BUILDFLAGS="+buildFlags)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the packages: %w\n%s", err, out)
 	}
