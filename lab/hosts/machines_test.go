@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"mailraft/lab/internal/build"
+	"mailraft/member"
 )
 
 // runOnHosts starts n fresh machines and reruns the current test in a child
@@ -30,12 +31,17 @@ func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	if os.Getuid() != 0 {
 		t.Skip("machines with systemd require root")
 	}
+	var lastSource string
+	if slices.Contains(names, "last") {
+		lastSource = build.CheckOutLastRelease(t)
+	}
+
 	debianHosts(t, "", "down") // machines of a test that was killed
 	t.Cleanup(func() { debianHosts(t, "", "down") })
 	dir := t.TempDir()
 	var built error
 	var wg sync.WaitGroup
-	wg.Go(func() { built = buildPackages(dir, names) }) // while the base image is downloaded
+	wg.Go(func() { built = buildPackages(dir, names, lastSource) }) // while the base image is downloaded
 	_, err := tryDebianHosts("", "up", fmt.Sprint(n))
 	wg.Wait()
 	if err := errors.Join(err, built); err != nil {
@@ -58,7 +64,8 @@ func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	return ""
 }
 
-// releases lists the packages that a test can request.
+// releases lists the packages that a test can request, besides "last", which
+// is the real previous release.
 var releases = map[string]struct {
 	version string
 	edits   []build.Edit
@@ -67,12 +74,20 @@ var releases = map[string]struct {
 	"next":  {version: "0.2.0", edits: build.NextRelease},
 	"other": {version: "0.2.0", edits: build.ChangedHostFiles},
 	"quick": {version: "0.1.0", edits: slices.Concat(build.QuickErasure, build.HeapProfile)},
+
+	"current": {version: member.Version}, // like "this", but sorts after "last"
 }
 
 // buildPackages builds a Debian package for each named release in DIR/NAME.
-func buildPackages(dir string, names []string) error {
+func buildPackages(dir string, names []string, lastSource string) error {
 	for _, name := range names {
-		if err := build.Packages(filepath.Join(dir, name), releases[name].version, "deb", releases[name].edits...); err != nil {
+		var err error
+		if name == "last" {
+			err = build.LastPackages(lastSource, filepath.Join(dir, name), "deb")
+		} else {
+			err = build.Packages(filepath.Join(dir, name), releases[name].version, "deb", releases[name].edits...)
+		}
+		if err != nil {
 			return err
 		}
 	}
