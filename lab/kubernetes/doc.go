@@ -3,9 +3,10 @@
 // cluster, counting the messages that are lost, duplicated or refused.
 //
 // "make kubernetes" starts the cluster with the script in this directory, and
-// runs both. Each scenario but the first starts and ends with three healthy
-// members, so you can also run a few at a time. Resubmit needs Configure first,
-// and RollBackDomain can't follow it:
+// runs both. LastRelease and Install replace whatever is installed. The other
+// scenarios follow Install, and start and end with three healthy members, so you
+// can also run a few at a time. Resubmit needs Configure first, and
+// RollBackDomain can't follow it:
 //
 //	lab/kubernetes/cluster up
 //	lab/kubernetes/cluster run go -C lab test -tags e2e -v -count=1 -timeout 1h ./kubernetes -run '/(Install|Scale)'

@@ -137,6 +137,12 @@ func (r *release) publish(version string, edits ...build.Edit) {
 	r.Helper()
 	r.sh("rm -f mailraft-*.tgz mailraft-*.tar")
 	r.must(build.Packages(r.dir, version, "image chart", edits...))
+	r.loadImage(version)
+}
+
+// loadImage loads the image in the working directory on the nodes.
+func (r *release) loadImage(version string) {
+	r.Helper()
 	r.cluster("load mailraft-*.tar registry.example.org/mailraft:" + version)
 }
 

@@ -31,6 +31,7 @@ type scenario struct {
 }
 
 var scenarios = []scenario{
+	{name: "LastRelease", prepare: installLastRelease, run: upgradeLastRelease},
 	{name: "Install", prepare: install, run: checkInstallation},
 	{name: "OnlyLMTP", run: installForLMTP},
 	{name: "Console", run: useConsole},
@@ -129,8 +130,10 @@ func (r *release) runScenario(s scenario) tally {
 	return n
 }
 
-func install(r *release) {
-	r.publish(firstVersion)
+// prepareNamespace follows the guide up to the installation. It first removes any
+// earlier release, along with its Secrets and volumes.
+func (r *release) prepareNamespace() {
+	r.sh("kubectl delete namespace mail --ignore-not-found")
 	r.sh(`openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt -subj /CN=test \
 			-addext subjectAltName=DNS:smtp.example.net,DNS:other.example.net,DNS:shop.example.org,DNS:mailraft.mail.svc`)
 	r.write("app.password", "the application's password")
@@ -139,6 +142,11 @@ func install(r *release) {
 	r.sh(r.guide.Block("kubectl create namespace"))
 	r.sh(r.guide.Block("kubectl create secret"))
 	r.write("values.yaml", r.guide.Block("smarthost:")+fmt.Sprintf("  ca: %q\n", r.read("tls.crt")))
+}
+
+func install(r *release) {
+	r.publish(firstVersion)
+	r.prepareNamespace()
 
 	// Start with an installation whose pods can't run, and correct it.
 	const mistake = " --timeout 15s --set image.tag=missing,image.pullPolicy=Never"
@@ -349,11 +357,7 @@ func restart(r *release) {
 // upgrade installs a build with a newer log format, and switches to that format.
 func upgrade(r *release) {
 	r.apply("")
-	for _, pod := range []string{"mailraft-0", "mailraft-1", "mailraft-2"} {
-		if st, err := r.status(pod); err != nil || st.Member.Version != nextVersion {
-			r.Errorf("%s runs version %q, want %s (%v)", pod, st.Member.Version, nextVersion, err)
-		}
-	}
+	r.checkVersions(nextVersion)
 	r.cli("boundary finish-upgrade")
 }
 
