@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -31,6 +32,9 @@ const (
 	waitingText    = "a message that waits"
 	rejectedSender = "rejected@example.org" // only appears in the tracking records
 )
+
+// sampleApplication sent the messages in the directories of format 2 and later.
+var sampleApplication = directory.Application{Name: "shop", Senders: []string{"@example.org"}, Rate: "60/1h"}
 
 // Every version must be able to open each release's data directory, deliver the
 // mail in it and search its tracking records. Each directory comes from a
@@ -70,6 +74,14 @@ func useDataDirectory(t *testing.T, file string) {
 	}
 	h.start(i)
 	h.until("it leads", func() bool { return h.members[i].node.Lease().Valid() })
+	v := h.members[i].fsm.View()
+	if b, _ := v.Boundary(); b.Format >= 2 {
+		if got, _ := v.Application(sampleApplication.Name); !reflect.DeepEqual(got, sampleApplication) {
+			t.Errorf("the application is %+v, want %+v", got, sampleApplication)
+		}
+	}
+	v.Close()
+
 	// The original database copy no longer exists, so activate another, which must
 	// receive both messages.
 	copyB := tables.Copy{Name: "b", Addr: directory.Addr("maildir:" + h.mail())}
@@ -121,13 +133,17 @@ func makeDataDirectory(t *testing.T, file string) {
 		"reject-message-on-shadow-failure": "false",
 		"tracking-hold-time":               "3650d", // later versions will read these records for years
 	}})
+	h.propose(command.KindDirectory, command.Directory{Applications: []directory.Application{sampleApplication}})
 	put := func(text string) {
 		u, err := h.members[0].queue.Begin(h.ctx, mail.Client{})
 		if err == nil {
 			_, err = io.WriteString(u, "Subject: old\r\n\r\n"+text+"\r\n")
 		}
 		if err == nil {
-			_, err = u.Commit(h.ctx, mail.Submission{Envelope: mail.Envelope{Recipients: []string{"u1@example.test"}}})
+			_, err = u.Commit(h.ctx, mail.Submission{
+				Envelope: mail.Envelope{Recipients: []string{"u1@example.test"}},
+				Trace:    mail.Trace{Application: sampleApplication.Name},
+			})
 		}
 		if err != nil {
 			t.Fatal(err)
