@@ -20,6 +20,7 @@ import (
 	"mailraft/cluster/pki"
 	"mailraft/cluster/port"
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/fsm"
 	"mailraft/lab/internal/page"
 )
 
@@ -302,7 +303,7 @@ func (b *boundary) checkTokensRejected(tokens []string) {
 	b.t.Helper()
 	pin := b.caInfo().Pin
 	for _, token := range tokens {
-		member := enroll.Request{}
+		member := enroll.Request{Format: fsm.Format} // or it would be rejected before its token is checked
 		member.Member.ID, member.Member.Name, member.Member.Addr = 0x3333, "x3", "127.0.0.1:1"
 		for _, request := range []enroll.Request{member, {Client: rand.Text()}} {
 			b.eventually("the cluster accepts or rejects an old token", func() error {
