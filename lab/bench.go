@@ -255,10 +255,7 @@ func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 func benchReportCommand() *cli.Command {
 	return &cli.Command{
 		Name: "report", Usage: "run all benchmarks against Postfix and update docs/development/benchmarks.md and the README",
-		Flags: []cli.Flag{
-			roundsFlag(5), timeFlag(2 * time.Second), dirFlag,
-			&cli.BoolFlag{Name: "relay", Usage: "only run the relay workloads, and update their section of the page"},
-		},
+		Flags: []cli.Flag{roundsFlag(5), timeFlag(2 * time.Second), dirFlag},
 		Action: func(c *cli.Context) error {
 			root, err := build.Root()
 			if err != nil {
@@ -270,9 +267,6 @@ func benchReportCommand() *cli.Command {
 				Warm:    500 * time.Millisecond,
 				Time:    c.Duration("time"),
 				Out:     c.App.Writer,
-			}
-			if c.Bool("relay") {
-				return runPlan(c, &p, func() error { return p.ReportRelay(c.Context, root) })
 			}
 			return runPlan(c, &p, func() error { return p.Report(c.Context, root) })
 		},

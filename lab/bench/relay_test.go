@@ -4,8 +4,6 @@ import (
 	"bufio"
 	"maps"
 	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -76,17 +74,8 @@ func TestBusiestServerIsTheOneThatUsedMostDuringTheRun(t *testing.T) {
 	}
 }
 
-func TestRelaySectionIsReplacedOnItsOwn(t *testing.T) {
-	root := t.TempDir()
-	file := filepath.Join(root, pageFile)
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
-		t.Fatal(err)
-	}
+func TestRelayTableComparesWithEachPostfix(t *testing.T) {
 	r := exampleReport()
-	if err := os.WriteFile(file, r.page(), 0o600); err != nil {
-		t.Fatal(err)
-	}
-
 	result := func(system string, run ScenarioRun) ScenarioResults {
 		return ScenarioResults{System: system, Scenario: Scenario{Title: "Bulk"}, Runs: []ScenarioRun{run}}
 	}
@@ -95,16 +84,12 @@ func TestRelaySectionIsReplacedOnItsOwn(t *testing.T) {
 		result(tunedPostfix, ScenarioRun{Rate: 50, Accepted: 400}),
 		result("mailraft", ScenarioRun{Rate: 100, Accepted: 200, CPU: 9 * time.Millisecond, Busiest: 4 * time.Millisecond}),
 	}}
-	if err := r.saveRelaySection(root); err != nil {
-		t.Fatal(err)
-	}
 
 	const want = `| Bulk | Postfix, same hash | 20 (20 to 20) | **5.00** | 25 | 8.00 | 0.0 | 0.0 |
 |  | Postfix, tuned | 50 (50 to 50) | **2.00** | 400 | 0.50 | 0.0 | 0.0 |
 |  | mailraft | 100 (100 to 100) |  | 200 |  | 9.0 | 4.0 |
 `
-	page, err := os.ReadFile(file)
-	if err != nil || string(page) != string(r.page()) || !strings.Contains(string(page), want) {
-		t.Errorf("got error %v and this page, want a freshly generated one with\n%s\n%s", err, want, page)
+	if page := string(r.page()); !strings.Contains(page, want) {
+		t.Errorf("got this page, want one with\n%s\n%s", want, page)
 	}
 }

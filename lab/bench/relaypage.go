@@ -34,20 +34,20 @@ func RelayTable(w io.Writer, results [][]ScenarioResults) {
 	}
 }
 
-// relaySection returns the relay's section of the benchmark page. It repeats
-// the conditions, because it can be regenerated on its own.
+// relaySection returns the relay's section of the benchmark page.
 func (r report) relaySection() string {
 	var w strings.Builder
-	fmt.Fprintf(&w, relayHeading+relayText, providerRoundTrip)
+	fmt.Fprintf(&w, relayText, providerRoundTrip)
 	RelayTable(&w, r.relayed)
 	w.WriteString(busyWarning(r.relayed))
-	fmt.Fprintf(&w, relayMethodText, r.conditions, r.rounds, relayTime, applicationRate)
-	return strings.ReplaceAll(w.String(), "´", "`")
+	fmt.Fprintf(&w, relayMethodText, relayTime, applicationRate)
+	return w.String()
 }
 
 const (
-	relayHeading = "\n## Relaying\n"
-	relayText    = `
+	relayText = `
+## Relaying
+
 In these workloads, applications log in to a [relay](../queue/relay.md) and send 10 KB messages, which go on to a smart host ` +
 		`with a round trip of %s. Postfix checks passwords through Dovecot, and runs in two configurations:
 
@@ -62,9 +62,6 @@ Each ratio is mailraft's rate divided by that of the Postfix in the same row. *D
 
 `
 	relayMethodText = `
-%s. To regenerate only this section, run ´make lab && bin/mailraft-lab bench report --relay --rounds %d´ as root, with ` +
-		`Postfix, Dovecot 2.3 and ´libsasl2-modules´ installed. Each round takes about 90 seconds.
-
 - **Clients** send for %s, and behave like PHP's and Python's libraries: they don't pipeline or resume TLS sessions, and they ` +
 		`leave Nagle's algorithm on. They write each message in one piece. We've also [timed the real ` +
 		`libraries](measurements.md#smtp-sessions-of-real-applications).

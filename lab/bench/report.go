@@ -53,20 +53,6 @@ func (p Plan) Report(ctx context.Context, root string) error {
 	return r.save(root)
 }
 
-// ReportRelay is like Report, but only runs the relay's workloads, and only
-// replaces their section of the page.
-func (p Plan) ReportRelay(ctx context.Context, root string) error {
-	r, err := p.newReport(root)
-	if err != nil {
-		return err
-	}
-	if r.relayed, err = p.Compare(ctx, []Key{RSA}, relayScenarios...); err != nil {
-		return err
-	}
-	fmt.Fprint(p.Out, r.relaySection())
-	return r.saveRelaySection(root)
-}
-
 // newReport returns a report that has its conditions, but no results yet.
 func (p Plan) newReport(root string) (report, error) {
 	commit, err := currentCommit(root)
@@ -149,22 +135,6 @@ func (r report) save(root string) error {
 		os.WriteFile(filepath.Join(root, pageFile), r.page(), 0o644),
 		os.WriteFile(filepath.Join(root, "docs", "pictures", "benchmarks.svg"), chart.Bytes(), 0o644),
 		os.WriteFile(readmeFile, readme, 0o644))
-}
-
-// saveRelaySection replaces the relay's section of the benchmark page.
-func (r report) saveRelaySection(root string) error {
-	file := filepath.Join(root, pageFile)
-	page, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-
-	before, rest, _ := strings.Cut(string(page), relayHeading)
-	end := strings.Index(rest, "\n## ")
-	if end < 0 {
-		return fmt.Errorf("%s has no section %q; run \"make bench\"", file, strings.TrimSpace(relayHeading))
-	}
-	return os.WriteFile(file, []byte(before+r.relaySection()+rest[end:]), 0o644)
 }
 
 // resultsFor returns both systems' results for s.
