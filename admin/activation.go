@@ -300,7 +300,7 @@ func (c *call) readActiveCopy() (a api.ActiveCopy, err error) {
 	}
 	a = api.ActiveCopy{AsOf: c.asOf, Database: d.Name, Activation: d.Activation, Copy: d.Active, Since: d.ActivatedAt}
 	if active := d.ActiveCopy(); active != nil {
-		a.Address, a.Site = string(active.Addr), active.Site
+		a.Address, a.Site = active.Addr.String(), active.Site
 	}
 	return a, nil
 }
