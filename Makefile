@@ -329,7 +329,7 @@ site-cost:
 scale:
 	TMPDIR=/dev/shm go -C lab test -tags e2e -vet=off -v -count=1 -timeout 1h -run TestScale ./e2e -scale 10000
 
-## Benchmark shards and a witness on a slow link, for docs/development/measurements.md. SHAPEFLAGS=-short sends less mail.
+## Benchmark shards and a witness on a slow link. SHAPEFLAGS=-short sends less mail.
 shapes:
 	go -C lab test -tags e2e -vet=off -v -count=1 -timeout 30m -run TestShape ./e2e $(SHAPEFLAGS)
 

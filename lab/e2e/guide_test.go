@@ -396,7 +396,7 @@ func retry(t *testing.T, f func() error) {
 // TestGuideIsComplete checks that every cluster runbook is exercised by a test.
 func TestGuideIsComplete(t *testing.T) {
 	var text []byte
-	for _, name := range []string{"members", "recovery", "upgrades"} {
+	for _, name := range []string{"members", "recovery", "upgrades", "disk-space"} {
 		runbooks, err := os.ReadFile("../../docs/queue/" + name + ".md")
 		if err != nil {
 			t.Fatal(err)
@@ -410,11 +410,12 @@ func TestGuideIsComplete(t *testing.T) {
 		t.Fatal(err)
 	}
 	source := string(install) + string(operate)
-	// Other tests use the commands in these sections.
+	// Other tests use the commands in these sections, if they have any.
 	reference := []string{"Restart all members", "Upgrade mailraft", "Back up and restore the cluster",
 		"Salvage mail from an old data directory", "Use the command line from another host", "Rotate the certificate authority",
 		"Replace a member whose state has diverged", "Rejoin hosts that come back", "Two restored hosts reject the intact one",
-		"Replace a lost disk", "Scale up", "Scale down", "Readmit a removed member", "Add or remove a shard", "Connect two clusters"}
+		"Replace a lost disk", "Scale up", "Scale down", "Readmit a removed member", "Add or remove a shard", "Connect two clusters",
+		"Hardware requirements", "Plan disk space"}
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {

@@ -31,9 +31,7 @@ func TestOneFile(t *testing.T) {
 
 	stop := server.send(t)
 	s.changeSecret()
-	s.reinstall("host1") // the founder, which must not found another cluster
-	s.start("host1")
-	s.awaitHealthy()
+	s.replaceDisk("host1", "host2") // the founder, which must not found another cluster
 	s.setDataAside("host2")
 	s.scale()
 	stop()
@@ -105,12 +103,16 @@ func (s *oneFileSite) installSecret(host string) {
 
 // install prepares a fresh host, without starting the service.
 func (s *oneFileSite) install(host string) {
+	s.installPackage(host)
+	s.installSecret(host)
+	s.writeBlock(host, s.config)
+}
+
+func (s *oneFileSite) installPackage(host string) {
 	hostname := strings.Replace(host, "host", "mx", 1) + ".example.org"
 	s.typeCommand(host, "echo "+hostname+" > /etc/hostname && hostname "+hostname)
 	copyPackage(s.t, s.packageDir, host)
 	s.runBlock(host, s.guide.Section("Install the package")[0])
-	s.installSecret(host)
-	s.writeBlock(host, s.config)
 }
 
 // reinstall gives the hosts new disks, and installs them again.
@@ -145,6 +147,24 @@ func (s *oneFileSite) changeSecret() {
 	for _, host := range allHosts {
 		s.installSecret(host)
 	}
+}
+
+// replaceDisk gives host a new system disk, and follows "Replace a lost disk" in
+// docs/queue/recovery.md with source's configuration.
+func (s *oneFileSite) replaceDisk(host, source string) {
+	steps := page.Read(s.t, "queue/recovery").Section("Replace a lost disk")
+	debianHosts(s.t, "", "wipe", host)
+	debianHosts(s.t, "", "start", host)
+	s.installPackage(host)
+
+	// The hosts have no SSH, so we run each side of the pipe ourselves.
+	pack, unpack, _ := strings.Cut(strings.TrimPrefix(steps[0], "ssh root@mx1 "), " | ")
+	archive := debianHosts(s.t, "", "run", source, "--", "sh", "-c", pack+" | base64")
+	debianHosts(s.t, archive, "run", host, "--", "sh", "-c", "base64 -d | "+unpack)
+
+	s.runBlock(host, steps[1])
+	s.awaitOutput(host, "mailraft status", "3 of 3 voters up")
+	s.awaitHealthy()
 }
 
 // setDataAside replaces a member without a token, as

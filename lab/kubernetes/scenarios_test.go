@@ -73,10 +73,12 @@ func TestScenarios(t *testing.T) {
 	}
 
 	var results []string
+	started := 0
 	for _, s := range scenarios {
 		r := &release{traffic: new(traffic), guide: guide, dir: dir}
 		passed := t.Run(s.name, func(t *testing.T) {
 			r.T = t
+			started++
 			n := r.runScenario(s)
 			results = append(results, fmt.Sprintf("| %s | %d | %d | %d | %d |",
 				s.name, n.accepted+len(n.refusals), n.lost, n.duplicated, len(n.refusals)))
@@ -87,7 +89,7 @@ func TestScenarios(t *testing.T) {
 	}
 
 	t.Log("\n| Scenario | Sent | Lost | Duplicated | Refused |\n" + strings.Join(results, "\n"))
-	if len(results) == len(scenarios) {
+	if started == len(scenarios) {
 		guide.CheckComplete("")
 	}
 }
