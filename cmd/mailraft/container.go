@@ -35,7 +35,8 @@ func probeCommand() *cli.Command {
 	return hide(newCommand("probe URL…",
 		"check that HTTP and SMTP ports are ready\n"+
 			"Fails unless each http:// URL returns 200, and each smtp://HOST:PORT greets with 220.\n"+
-			"Waits for up to three minutes in all while responses have a Retry-After header.\n"+
+			"Waits for up to three minutes in all while responses have a Retry-After header, "+
+			"and for 75 seconds while an HTTP server can't be reached.\n"+
 			example("mailraft probe http://127.0.0.1:8125/readyz smtp://127.0.0.1:25"),
 		sessionAction(someArguments, probeAll)))
 }
@@ -45,17 +46,20 @@ const (
 	// maxProbeWait is enough for Kubernetes to update a mounted ConfigMap, and less
 	// than the five minutes for which "helm test" waits.
 	maxProbeWait = 3 * time.Minute
+	// maxUnreachableWait outlasts the old address of a pod that has just been
+	// replaced. Both CoreDNS and a node's cache may keep it for 30 seconds.
+	maxUnreachableWait = 75 * time.Second
 )
 
 // probeAll implements "probe". It continues after a failure, to report them all.
 func probeAll(s *session) error {
 	var errs []error
-	deadline := time.Now().Add(maxProbeWait)
+	began := time.Now()
 	for _, address := range s.Args().Slice() {
 		u, err := url.Parse(address)
 		switch {
 		case err == nil && u.Scheme == "http":
-			err = probeHTTP(s.ctx, &http.Client{Timeout: probeTimeout}, address, deadline)
+			err = probeHTTP(s.ctx, &http.Client{Timeout: probeTimeout}, address, began)
 		case err == nil && u.Scheme == "smtp":
 			err = probeSMTP(s.ctx, u.Host)
 		default:
@@ -71,8 +75,9 @@ func probeAll(s *session) error {
 	return errors.Join(errs...)
 }
 
-// probeHTTP requests address, and repeats that until deadline if the server asks it to.
-func probeHTTP(ctx context.Context, client *http.Client, address string, deadline time.Time) error {
+// probeHTTP requests address, and repeats that if the server can't be reached or
+// asks it to. The time limits count from began.
+func probeHTTP(ctx context.Context, client *http.Client, address string, began time.Time) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return err
@@ -81,6 +86,9 @@ func probeHTTP(ctx context.Context, client *http.Client, address string, deadlin
 	for {
 		resp, err := client.Do(req)
 		if err != nil {
+			if time.Since(began) < maxUnreachableWait && await.Sleep(ctx, time.Second) {
+				continue
+			}
 			return err
 		}
 		reason, _ := io.ReadAll(io.LimitReader(resp.Body, 4096)) // the status alone will do
@@ -89,7 +97,7 @@ func probeHTTP(ctx context.Context, client *http.Client, address string, deadlin
 		if resp.StatusCode == http.StatusOK {
 			return nil
 		}
-		mayRetry := resp.Header.Get("Retry-After") != "" && time.Now().Before(deadline)
+		mayRetry := resp.Header.Get("Retry-After") != "" && time.Since(began) < maxProbeWait
 		if !mayRetry || !await.Sleep(ctx, time.Second) {
 			return fmt.Errorf("%s: %s", resp.Status, strings.TrimSpace(string(reason)))
 		}

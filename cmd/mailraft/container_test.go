@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,7 +60,7 @@ func TestProbe(t *testing.T) {
 	}
 }
 
-func TestProbeWaitsOnlyWhenAsked(t *testing.T) {
+func TestProbeObeysRetryAfter(t *testing.T) {
 	for _, test := range []struct {
 		name       string
 		retryAfter string
@@ -79,12 +80,35 @@ func TestProbeWaitsOnlyWhenAsked(t *testing.T) {
 					w.WriteHeader(http.StatusServiceUnavailable)
 				}
 			})
-			err := probeHTTP(t.Context(), &http.Client{Transport: server}, "http://member/configz", time.Now().Add(maxProbeWait))
+			err := probeHTTP(t.Context(), &http.Client{Transport: server}, "http://member/configz", time.Now())
 			if (err == nil) != test.isReady || requests != test.requests {
 				t.Errorf("%s: got %v after %d requests, want %d", test.name, err, requests, test.requests)
 			}
 		})
 	}
+}
+
+// After an upgrade, a pod's name may still resolve to its old address.
+func TestProbeWaitsForAnUnreachableServer(t *testing.T) {
+	for unreachableFor, isReady := range map[time.Duration]bool{time.Minute: true, 2 * time.Minute: false} {
+		synctest.Test(t, func(t *testing.T) {
+			server := lateTransport{reachableAt: time.Now().Add(unreachableFor)}
+			err := probeHTTP(t.Context(), &http.Client{Transport: server}, "http://member/readyz", time.Now())
+			if (err == nil) != isReady {
+				t.Errorf("unreachable for %s: got %v", unreachableFor, err)
+			}
+		})
+	}
+}
+
+// lateTransport can't connect at first, and then answers with 200.
+type lateTransport struct{ reachableAt time.Time }
+
+func (l lateTransport) RoundTrip(*http.Request) (*http.Response, error) {
+	if time.Now().Before(l.reachableAt) {
+		return nil, syscall.EHOSTUNREACH
+	}
+	return httptest.NewRecorder().Result(), nil
 }
 
 // handlerTransport answers requests without a network.
