@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"errors"
 	"fmt"
 	"net/smtp"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"mailraft/cmd/mailraft/loopback"
+	"mailraft/fsm/tables"
 	"mailraft/lab/internal/build"
 )
 
@@ -119,19 +119,23 @@ func (c *clocks) checkDeferringNextHop() {
 	c.t.Helper()
 	hop, m := "smtp://"+startDeferringServer(c.t), c.Members[0]
 	c.cli("directory", "domain", "add", "partner.test", "--next-hop", hop)
-	c.eventually("a message is accepted", func() error {
-		return smtp.SendMail(m.SMTP, nil, "anna@example.test", []string{"bob@partner.test"}, []byte("Subject: test\r\n\r\n"))
-	})
-	c.eventually("the next hop has refused the message", func() error {
-		if out := c.cli("queue", "list"); !strings.Contains(out, "450 ") {
-			return errors.New(out)
+	for i := range tables.MinStalledMessages {
+		to := []string{fmt.Sprintf("user%d@partner.test", i)}
+		c.eventually("a message is accepted", func() error {
+			return smtp.SendMail(m.SMTP, nil, "anna@example.test", to, []byte("Subject: test\r\n\r\n"))
+		})
+	}
+	c.eventually("the next hop has refused the messages", func() error {
+		if n := c.countItems("message", "list", "--error-match", "4.2.0"); n < tables.MinStalledMessages {
+			return fmt.Errorf("only %d so far", n)
 		}
 		return nil
 	})
+
 	c.setAllClocks(threeDays + 20*time.Minute)
 	c.awaitAdvice(m, "The clocks have jumped ahead by ", "timedatectl")
 	c.cli("boundary", "confirm-time")
-	c.awaitAdvice(m, hop+" has not accepted mail for 2", "mailraft queue list")
+	c.awaitAdvice(m, "No mail has been delivered to "+hop+" for 2", "mailraft queue list")
 	c.cli("message", "delete", "--sender", "anna@example.test", "--confirm", "dev")
 	c.awaitAdvice(m, "Mail is flowing.", "")
 }
