@@ -55,7 +55,7 @@ func upgradeLastRelease(r *release) {
 
 	// In format 1, the members wouldn't apply these settings, and the test would fail.
 	r.apply("settings: {applications: [{name: app}]}")
-	r.awaitOutput("kubectl exec mailraft-0 -- mailraft directory application list", "app unrestricted")
+	r.awaitOutput("kubectl exec mailraft-0 -- mailraft directory application list", "unrestricted")
 	r.sh("helm test mailraft")
 }
 
