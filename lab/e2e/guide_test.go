@@ -415,7 +415,7 @@ func TestGuideIsComplete(t *testing.T) {
 		"Salvage mail from an old data directory", "Use the command line from another host", "Rotate the certificate authority",
 		"Replace a member whose state has diverged", "Rejoin hosts that come back", "Two restored hosts reject the intact one",
 		"Replace a lost disk", "Scale up", "Scale down", "Readmit a removed member", "Add or remove a shard", "Connect two clusters",
-		"Hardware requirements", "Plan disk space"}
+		"Roll back an upgrade", "Hardware requirements", "Plan disk space"}
 	for _, m := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllSubmatch(text, -1) {
 		heading := string(m[1])
 		if !slices.Contains(reference, heading) && !strings.Contains(source, `"`+heading+`"`) {
