@@ -119,7 +119,8 @@ func TestReportWritesPageChartAndReadme(t *testing.T) {
 		t.Fatal(err)
 	}
 	after := read(filepath.Join(root, "README.md"))
-	for _, figure := range []string{"**200 messages per second**", "2.0 times", "**5.0 times**", "0.5 times", "**0.25 times**", "**0.6 s**"} {
+	figures := []string{"**200 messages per second**", "2.0 times", "**5.0 times**", "0.5 times", "**0.25 times**", "**0.6 s**"}
+	for _, figure := range figures {
 		if !strings.Contains(after, figure) {
 			t.Errorf("the README is missing %q", figure)
 		}

@@ -62,7 +62,8 @@ func startRegion(t *testing.T, domain, user string) *region {
 // connect runs the documented commands to route the other region's mail to it.
 func (r *region) connect(other *region) {
 	r.t.Helper()
-	p := page.Read(r.t, "queue/members").Replace("mx.east.example:25", other.Members[0].SMTP, "east.example", other.Domain, "emil", other.user)
+	p := page.Read(r.t, "queue/members").Replace("mx.east.example:25", other.Members[0].SMTP,
+		"east.example", other.Domain, "emil", other.user)
 	for _, block := range p.Section("Connect two clusters") {
 		r.runCommands(block)
 	}

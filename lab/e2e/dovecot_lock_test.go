@@ -381,8 +381,8 @@ func (s lockedSite) restoreMessage(d syncPeer) {
 		d.mustSync(passive)
 	}
 
-	block := page.Read(d.t, "pair/restore-mail").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ", "invoice", "2",
-		"Expunged", s.expand("~Expunged")).Section("Restore a deleted message")[0]
+	block := page.Read(d.t, "pair/restore-mail").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ",
+		"invoice", "2", "Expunged", s.expand("~Expunged")).Section("Restore a deleted message")[0]
 	commands := strings.Split(block, "\n")[1:]
 	uid := regexp.MustCompile(`uid:? \d+`)
 	found := uid.FindString(d.run("sh", "-c", commands[0]))

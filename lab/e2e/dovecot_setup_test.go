@@ -228,7 +228,8 @@ func TestDovecotSetupAcceptsConvertedMbox(t *testing.T) {
 	const namespace = "namespace inbox {\n inbox = yes\n separator = /\n}\n"
 	d := startWithSettings(t, namespace+"mail_location = mbox:~/mail\n")
 	d.deliver("ann", "Subject: from the mbox\r\n\r\nbody\r\n")
-	block := page.Read(t, "pair/dovecot").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ").Section("Convert mbox")[0]
+	block := page.Read(t, "pair/dovecot").Replace("anna@example.org", "ann", "doveadm ", "doveadm -c "+d.config()+" ").
+		Section("Convert mbox")[0]
 	runCommand(t, "bash", "-ec", block)
 	writeText(t, d.dir+"/etc/local.conf", namespace+"mail_location = maildir:~/Maildir\n", 0o644)
 	d.mustSetUp("--doveadm-port", portOfAddress(d.sync))

@@ -198,7 +198,8 @@ func (m *movingSite) checkPitfalls() {
 		{command: "ss -H", finding: "2000", remedy: set(closePort2000)},
 		{command: "auth_username_format", finding: "username", remedy: "sed -i /auth_username_format/d conf.d/20-lmtp.conf"},
 		{command: "imapsieve", finding: "learn.sieve", remedy: learnInJunk},
-		{command: "runuser", finding: "99-ispmail-sql.conf", remedy: strings.TrimSpace(page.Read(m.t, "pair/installers").Block("!include_try"))},
+		{command: "runuser", finding: "99-ispmail-sql.conf",
+			remedy: strings.TrimSpace(page.Read(m.t, "pair/installers").Block("!include_try"))},
 	} {
 		command := m.guide.Block(trap.command) + "true"
 		if !strings.Contains(m.typeCommand(oldHost, command), trap.finding) {
