@@ -58,17 +58,29 @@ func TestRepeatedRequestsAreLoggedOnce(t *testing.T) {
 	}
 }
 
-// 0.9.0 stored such addresses, and the helpdesk can read the status.
-func TestStatusHidesALoginInACopysAddress(t *testing.T) {
+// 0.9.0 stored such addresses, and quoted them in errors. The helpdesk can read those.
+func TestLoginInACopysAddressIsHidden(t *testing.T) {
+	const addr, redacted = "lmtp://ann:s3cret@mbx.test:24", "lmtp://...@mbx.test:24"
 	b := admintest.New(t)
-	b.Must(command.KindDatabase, command.DatabaseChange{
-		Op:     ops.Put,
-		Name:   "DB2",
-		Copies: []tables.Copy{{Name: "a", Addr: "lmtp://ann:s3cret@mbx.test:24"}},
-	})
+	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: addr}}})
+	b.SetHealth("DB2", "a", true)
+	failure := command.CopyHealth{Database: "DB2", Copy: "a", Addr: addr, Text: `probe: "` + addr + `": invalid mail server address`}
+	b.Must(command.KindHealth, command.Health{Term: 1, Copies: []command.CopyHealth{failure}})
+	c := newClient(t, b)
 
-	status := string(get[json.RawMessage](t, newClient(t, b), "/v1/status"))
-	if strings.Contains(status, "s3cret") || !strings.Contains(status, "lmtp://...@mbx.test:24") {
-		t.Errorf("the address isn't redacted: %s", status)
+	for _, path := range []string{"/v1/status", "/v1/databases", "/v1/databases/DB2/active", "/v1/events", "/v1/directory"} {
+		if body := string(get[json.RawMessage](t, c, path)); strings.Contains(body, "s3cret") || !strings.Contains(body, redacted) {
+			t.Errorf("%s doesn't redact the address: %s", path, body)
+		}
+	}
+
+	// Sending the redacted address back leaves the copy alone.
+	exported := get[api.ExportedDocument](t, c, "/v1/directory").Document
+	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: exported}); got.Count != 0 {
+		t.Errorf("importing the export made changes: %+v", got)
+	}
+	set := api.DatabaseRequest{Op: ops.CopySet, Name: "DB2", Copies: []api.Copy{{Name: "a", Addr: redacted}}}
+	if got := post[api.Change](t, c, "/v1/databases", nil, set); got.Count != 0 {
+		t.Errorf("setting the redacted address made changes: %+v", got)
 	}
 }

@@ -65,6 +65,7 @@ func planDatabasePut(p *plan, old tables.Database, req api.DatabaseRequest) erro
 	put := command.DatabaseChange{Name: req.Name, Verify: req.Verify, TestMailbox: req.TestMailbox}
 	isAdd := req.Op == ops.Add || req.Op == ops.CopyAdd
 	for _, c := range req.Copies {
+		c.Addr = planner.Unredact(old, c)
 		switch isKnown := old.Copy(c.Name) != nil; {
 		case !isKnown && !isAdd:
 			return noSuchCopy(old, c.Name)

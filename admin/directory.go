@@ -184,6 +184,7 @@ func exportDirectory(c *call) (api.ExportedDocument, error) {
 	for x := range c.view.Databases() {
 		copies := append([]api.Copy{}, x.Copies...)
 		for i := range copies {
+			copies[i].Addr = copies[i].Addr.Redacted()
 			copies[i].Suspended, copies[i].DataThrough = nil, 0
 		}
 		database := api.DocumentDatabase{Name: x.Name, Verify: &x.Verify, TestMailbox: &x.TestMailbox, Copies: copies}

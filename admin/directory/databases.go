@@ -9,6 +9,7 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail/ops"
 	"mailraft/internal/phrase"
 )
@@ -43,6 +44,15 @@ func PlanDatabase(c Cluster, op ops.Op, put command.DatabaseChange, opts Options
 	}
 	err := d.finishPlan()
 	return d.Plan, err
+}
+
+// Unredact returns c's address, or the one stored in d if c only repeats what
+// the API showed of it.
+func Unredact(d tables.Database, c api.Copy) directory.Addr {
+	if stored := d.Copy(c.Name); stored != nil && stored.Addr.Redacted() == c.Addr {
+		return stored.Addr
+	}
+	return c.Addr
 }
 
 // abandonedMailboxes returns the mailboxes that exist only on the servers that

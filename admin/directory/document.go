@@ -176,6 +176,7 @@ func (d *draft) importDatabaseCommand(x api.DocumentDatabase) command.DatabaseCh
 	current, exists := d.view.Database(x.Name)
 	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: d.opts.Remove.copies[x.Name]}
 	for _, c := range x.Copies {
+		c.Addr = Unredact(current, c)
 		c.DataThrough = 0 // keeps the stored time, except that a passive copy with a new address starts with none
 
 		// Don't trust a file's claim that a copy is live, which would make us

@@ -9,6 +9,7 @@ import (
 	"mailraft/fsm/failover"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -53,7 +54,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	records := v.Health(d.Name)
 	for _, c := range d.Copies {
 		described := api.DatabaseCopy{Copy: c, Unreplicated: d.ReplicationOf(c.Name).Unreplicated}
-		described.Addr = c.Addr.Redacted() // 0.9.0 stored addresses with a password, although they never worked
+		described.Addr = c.Addr.Redacted()
 
 		isOfCopy := func(r tables.CopyRecord) bool { return r.Copy == c.Name && r.Addr == c.Addr }
 		if i := slices.IndexFunc(records, isOfCopy); i >= 0 {
@@ -62,7 +63,7 @@ func Database(v *tables.View, d tables.Database) api.Database {
 				Healthy:     r.Healthy,
 				Since:       r.Since,
 				LastHealthy: r.LastHealthy,
-				Error:       r.Text,
+				Error:       directory.HideLogins(r.Text),
 				Unwritable:  r.Unwritable,
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 
@@ -25,14 +26,14 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 			Index:  row.Index,
 			Time:   row.At,
 			Kind:   cmp.Or(e.Kind, api.EventChange),
-			Text:   text,
+			Text:   directory.HideLogins(text),
 			Object: e.Object,
 			Name:   e.Name,
 			Action: e.Action,
-			From:   e.From,
-			To:     e.To,
+			From:   directory.HideLogins(e.From),
+			To:     directory.HideLogins(e.To),
 			By:     cmp.Or(e.By, row.By),
-			Reason: cmp.Or(e.Reason, row.Reason),
+			Reason: directory.HideLogins(cmp.Or(e.Reason, row.Reason)),
 
 			Detail:   e.Detail,
 			Failover: e.Failover,

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"regexp"
 	"strings"
 
 	"mailraft/internal/mail"
@@ -81,6 +82,15 @@ func (a Addr) String() string {
 
 // Redacted is like String, for JSON and other encodings that don't call it.
 func (a Addr) Redacted() Addr { return Addr(a.String()) }
+
+var serverURL = regexp.MustCompile(`(?i)[ls]mtps?://\S+`)
+
+// HideLogins redacts every server address in text. Version 0.9.0 stored copies'
+// addresses with a password, although they never worked, and repeated them in
+// the errors and events that it recorded.
+func HideLogins(text string) string {
+	return serverURL.ReplaceAllStringFunc(text, func(a string) string { return Addr(a).String() })
+}
 
 // CheckNoLogin returns an error if a has a login or query.
 func (a Addr) CheckNoLogin() error {
