@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
@@ -16,6 +17,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 	"mailraft/internal/mail/ops"
 )
 
@@ -64,11 +66,18 @@ func TestLoginInACopysAddressIsHidden(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: addr}}})
 	b.SetHealth("DB2", "a", true)
-	failure := command.CopyHealth{Database: "DB2", Copy: "a", Addr: addr, Text: `probe: "` + addr + `": invalid mail server address`}
-	b.Must(command.KindHealth, command.Health{Term: 1, Copies: []command.CopyHealth{failure}})
+	const text = `"` + addr + `": invalid mail server address`
+	b.Must(command.KindHealth, command.Health{Term: 1, Copies: []command.CopyHealth{{Database: "DB2", Copy: "a", Addr: addr, Text: text}}})
+	id := b.Accept(1, "ann@client.test", 1000, "bob@example.test")
+	b.Report(id, mail.Outcome{Result: mail.Deferred, Next: b.Now.Add(time.Hour), Copy: "a", Activation: 1,
+		Reply: mail.Reply{Code: 451, Text: text}})
 	c := newClient(t, b)
+	post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB2", Reason: text}) // as in a failover
 
-	for _, path := range []string{"/v1/status", "/v1/databases", "/v1/databases/DB2/active", "/v1/events", "/v1/directory"} {
+	for _, path := range []string{
+		"/v1/status", "/v1/databases", "/v1/databases/DB2/active", "/v1/events", "/v1/directory",
+		"/v1/messages", "/v1/messages/" + id.String(), "/v1/queues", "/v1/requests",
+	} {
 		if body := string(get[json.RawMessage](t, c, path)); strings.Contains(body, "s3cret") || !strings.Contains(body, redacted) {
 			t.Errorf("%s doesn't redact the address: %s", path, body)
 		}
@@ -82,5 +91,9 @@ func TestLoginInACopysAddressIsHidden(t *testing.T) {
 	set := api.DatabaseRequest{Op: ops.CopySet, Name: "DB2", Copies: []api.Copy{{Name: "a", Addr: redacted}}}
 	if got := post[api.Change](t, c, "/v1/databases", nil, set); got.Count != 0 {
 		t.Errorf("setting the redacted address made changes: %+v", got)
+	}
+	add := api.DatabaseRequest{Op: ops.Add, Name: "DB3", Copies: set.Copies}
+	if err := c.Post(t.Context(), "/v1/databases", nil, add, new(api.Change)); err == nil || !strings.Contains(err.Error(), "placeholder") {
+		t.Errorf("adding a copy with the redacted address: %v", err)
 	}
 }

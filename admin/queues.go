@@ -154,7 +154,7 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, memberNa
 		return "(malformed)"
 	case api.ByError:
 		if r.Reply != nil {
-			return view.Cause(r.Reply.String())
+			return view.Cause(view.Reply(r.Reply).String())
 		}
 	}
 	return api.NoGroup
@@ -188,7 +188,7 @@ func (g *groupCount) add(v *tables.View, m *tables.Message, r *tables.Recipient,
 	}
 	if r.Reply != nil {
 		// Any recipient's reply will do. It needn't be the most recent one.
-		g.LastError = r.Reply.String()
+		g.LastError = view.Reply(r.Reply).String()
 	}
 }
 

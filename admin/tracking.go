@@ -100,7 +100,7 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 					Message:   m.ID,
 					Member:    m.Primary,
 					Recipient: x.Address,
-					Text:      x.Reply.String(),
+					Text:      view.Reply(x.Reply).String(),
 					Times:     x.Attempts,
 				})
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"mailraft/deliver/dsn"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -172,6 +173,8 @@ func (p *PendingDSN) dsnRecipient() dsn.Recipient {
 		Tried:       p.Reply.Code != 0,
 		Index:       p.Index,
 	}
+	r.Reply.Text = directory.HideLogins(r.Reply.Text)
+
 	switch {
 	case p.Event == mail.NotifyDelay:
 		r.Action = dsn.Delayed

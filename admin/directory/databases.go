@@ -100,9 +100,14 @@ func checkUnreplicated(p *planning.Plan, d tables.Database, put command.Database
 func putDatabase(p *planning.Plan, cluster Cluster, check *verifyCheck, put command.DatabaseChange) error {
 	old, exists := cluster.View.Database(put.Name)
 	for _, c := range put.Copies {
-		isStored := old.Copy(c.Name) != nil && old.Copy(c.Name).Addr == c.Addr
-		if err := c.Addr.CheckNoLogin(); err != nil && !isStored {
+		if stored := old.Copy(c.Name); stored != nil && stored.Addr == c.Addr {
+			continue
+		}
+		if err := c.Addr.CheckNoLogin(); err != nil {
 			return api.BadRequestf("copy %s of %s: %v", c.Name, put.Name, err)
+		}
+		if c.Addr.IsRedacted() {
+			return api.BadRequestf("copy %s of %s: %q has a placeholder for a login or query; remove it", c.Name, put.Name, c.Addr)
 		}
 	}
 

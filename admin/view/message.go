@@ -7,6 +7,7 @@ import (
 
 	"mailraft/admin/api"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -94,7 +95,7 @@ func Message(v *tables.View, m *tables.Message, n Names, now mail.Time) api.Mess
 			doc.RecipientsFailed++
 		}
 		if r.Reply != nil && r.State != tables.Delivered && r.State != tables.Relayed {
-			doc.LastError = r.Reply.String()
+			doc.LastError = Reply(r.Reply).String()
 		}
 	}
 	if doc.NextAttempt == 0 {
@@ -190,7 +191,7 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Attempts:      r.Attempts,
 			NextAttempt:   NextAttempt(v, m, r),
 			Done:          r.Done,
-			Reply:         r.Reply,
+			Reply:         Reply(r.Reply),
 			Remote:        r.Remote,
 			Copy:          r.Copy,
 			Activation:    r.Activation,
@@ -247,9 +248,19 @@ func Events(m *tables.Message, n Names) []api.Event {
 			Recipient: e.Recipient,
 			Server:    e.Server,
 			TLS:       e.TLS,
-			Text:      e.Text,
+			Text:      directory.HideLogins(e.Text),
 			Times:     e.Times,
 		})
 	}
 	return list
+}
+
+// Reply returns a stored reply without any login that it quotes, or nil if r is nil.
+func Reply(r *mail.Reply) *mail.Reply {
+	if r == nil {
+		return nil
+	}
+	shown := *r
+	shown.Text = directory.HideLogins(r.Text)
+	return &shown
 }

@@ -7,6 +7,7 @@ import (
 	"mailraft/admin/api"
 	"mailraft/fsm/safetynet"
 	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
 	"mailraft/internal/mail"
 )
 
@@ -23,7 +24,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		Activation:      r.Activation,
 		AllowDuplicates: r.AllowDuplicates,
 		Rate:            r.Rate,
-		Reason:          r.Reason,
+		Reason:          directory.HideLogins(r.Reason),
 		By:              r.By,
 		Created:         r.Created,
 		Ended:           r.Ended,

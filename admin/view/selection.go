@@ -308,7 +308,7 @@ func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
 		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
 		s.SelectsDeliveries() && (!r.InSafetyNet() || !s.isWithin(r.Done, s.Start, s.End)),
-		s.reason != nil && (r.Reply == nil || !s.reason.MatchString(r.Reply.String())):
+		s.reason != nil && (r.Reply == nil || !s.reason.MatchString(Reply(r.Reply).String())):
 		return false
 	}
 	return true

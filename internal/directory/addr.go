@@ -83,12 +83,20 @@ func (a Addr) String() string {
 // Redacted is like String, for JSON and other encodings that don't call it.
 func (a Addr) Redacted() Addr { return Addr(a.String()) }
 
+// IsRedacted reports whether a has the placeholder that String inserts.
+func (a Addr) IsRedacted() bool {
+	return strings.Contains(string(a), "://...") || strings.HasSuffix(string(a), "?...")
+}
+
 var serverURL = regexp.MustCompile(`(?i)[ls]mtps?://\S+`)
 
 // HideLogins redacts every server address in text. Version 0.9.0 stored copies'
 // addresses with a password, although they never worked, and repeated them in
 // the errors and events that it recorded.
 func HideLogins(text string) string {
+	if !strings.Contains(text, "://") { // much faster than the pattern, for scans of the whole queue
+		return text
+	}
 	return serverURL.ReplaceAllStringFunc(text, func(a string) string { return Addr(a).String() })
 }
 
