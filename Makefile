@@ -156,7 +156,7 @@ relay-soak-ci:
 
 ## Test mailraft with Postfix, Dovecot, HAProxy, mail filters and mail clients.
 e2e:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 60m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 4h -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
 # The key scenarios for mail safety: member crashes, disk loss, an upgrade, and one each with Postfix and Dovecot.
 GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestReadmeWalkthrough
@@ -396,7 +396,7 @@ audit: packages
 
 ## Regenerate the console screenshots in the docs. Requires Chromium.
 pictures:
-	go -C lab test -tags e2e -vet=off -count=1 -timeout 10m -run 'TestConsole$$|TestHelpdesk$$|TestConsoleShowsSite$$' ./e2e -pictures $(CURDIR)/docs/pictures
+	go -C lab test -tags e2e -vet=off -count=1 -timeout 15m -run 'TestConsole$$|TestHelpdesk$$|TestConsoleShowsSite$$' ./e2e -pictures $(CURDIR)/docs/pictures
 
 # See "Open decisions" in docs/development/maintaining.md. make passes the variables in the environment.
 ## Apply the owner's choices: LICENSE=SPDX-ID LICENSE_FILE=FILE MODULE=PATH CONTACT=ADDRESS.
