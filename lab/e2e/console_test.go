@@ -240,6 +240,9 @@ func TestConsole(t *testing.T) {
 	v.awaitText("#flow", "DB2") // the page has been open the whole time
 	v.checkPages()
 	v.awaitText("#flow", "DB1")
+	if *pictures != "" {
+		time.Sleep(3 * time.Minute) // the charts gain a point every minute
+	}
 	v.takePicture("overview")
 
 	v.searchMessage()
