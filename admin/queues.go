@@ -141,12 +141,14 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, memberNa
 		return string(r.Destination())
 	case api.ByDatabase:
 		return cmp.Or(r.Database, api.NoGroup)
+
 	case api.BySender:
 		return cmp.Or(m.Envelope.ReversePath, "<>")
 	case api.ByUser:
 		return cmp.Or(m.Trace.User, api.NoGroup)
 	case api.ByApplication:
 		return cmp.Or(m.Trace.Application, api.NoGroup)
+
 	case api.ByDomain:
 		if a, err := mail.ParseAddress(r.Address); err == nil {
 			return directory.DomainKey(a.Domain)
