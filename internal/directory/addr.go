@@ -90,6 +90,10 @@ func (a Addr) IsRedacted() bool {
 
 var serverURL = regexp.MustCompile(`(?i)[ls]mtps?://\S+`)
 
+// maxShownURL is the longest address that HideLogins shows any of. Stored texts
+// are truncated, so a longer one may end in the middle of a password.
+const maxShownURL = 128
+
 // HideLogins redacts every server address in text. Version 0.9.0 stored copies'
 // addresses with a password, although they never worked, and repeated them in
 // the errors and events that it recorded.
@@ -97,7 +101,12 @@ func HideLogins(text string) string {
 	if !strings.Contains(text, "://") { // much faster than the pattern, for scans of the whole queue
 		return text
 	}
-	return serverURL.ReplaceAllStringFunc(text, func(a string) string { return Addr(a).String() })
+	return serverURL.ReplaceAllStringFunc(text, func(a string) string {
+		if len(a) > maxShownURL {
+			return Addr(a).Scheme() + "://..."
+		}
+		return Addr(a).String()
+	})
 }
 
 // CheckNoLogin returns an error if a has a login or query.

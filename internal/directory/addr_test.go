@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"mailraft/internal/mail"
 )
 
 func TestAddrKey(t *testing.T) {
@@ -45,6 +47,16 @@ func TestAddrHidesPasswords(t *testing.T) {
 	for _, address := range []string{"smtp://hop.example:587#news", "mx:", "maildir:/srv/a@b?c", "lmtp:///run/dovecot@main/lmtp"} {
 		if got := Addr(address).String(); got != address {
 			t.Errorf("got %s, want %s", got, address)
+		}
+	}
+}
+
+func TestHideLoginsInTruncatedText(t *testing.T) {
+	long := strings.Repeat("s3cret", 50)
+	for _, password := range []string{long, "@" + long} {
+		stored := mail.CleanText(`"lmtp://ann:`+password+`@mbx.test:24": invalid mail server address`, 300)
+		if got, want := HideLogins("copy a is down: "+stored), `copy a is down: "lmtp://...`; got != want {
+			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 }
