@@ -151,7 +151,11 @@ func TestSecondHost(t *testing.T) {
 			tr.Hop = func(addr directory.Addr) directory.NextHop { c.hop.Address = addr; return c.hop }
 			a := newAttempt("mx:two-hosts.test", x, y)
 			if c.first != nil && c.first.script["BODY"] != "" { // a small message may end before the server hangs up
-				a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
+				openSmall := a.Open
+				a.Open = func() (io.ReadSeekCloser, error) {
+					a.Open = openSmall // the second host reads it all, which is slow under the race detector
+					return &largeContent{left: 64 << 20}, nil
+				}
 			}
 			answers := send(t, tr, a)
 			wantResults(t, answers, c.want)
