@@ -310,7 +310,7 @@ endurance: lab
 
 ##@ Benchmarks (require root and an idle machine)
 
-## Benchmark against Postfix, and update docs/development/benchmarks.md and the README. Takes 40 minutes.
+## Benchmark against Postfix, and update docs/development/benchmarks.md and the README. Takes 45 minutes.
 bench: lab
 	-[ -x /usr/sbin/postconf ] || RUNLEVEL=1 apt-get install -qy --no-install-recommends postfix
 	-command -v strace >/dev/null || apt-get install -qy --no-install-recommends strace

@@ -8,7 +8,7 @@ import (
 )
 
 const summaryText = "With three members and the load generator sharing %d CPU cores, mailraft " +
-	"[delivers](docs/development/benchmarks.md) **%.0f messages per second** of realistic incoming mail, %.1f times as many as " +
+	"[delivers](docs/development/benchmarks.md) **%.0f messages per second** of realistic incoming mail, %.2f times as many as " +
 	"single-disk Postfix. As a relay for %d clients that log in for each message, it's **%.1f times** as fast as Postfix with " +
 	"the same password hash, and %.1f times as fast as a tuned one. At worst, it has **%.2f times** Postfix's speed (%s). " +
 	"It resumes accepting mail **%.1f s** after the leader is killed."
