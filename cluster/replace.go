@@ -269,6 +269,8 @@ func (n *Node) relayRPCs() {
 			rpc.Respond(&raft.RequestPreVoteResponse{}, nil)
 			continue
 		}
+
+		rpc.Command = allowPromoted(rpc.Command, n.Configuration())
 		select {
 		case n.transport.requests <- rpc:
 		case <-n.raftCtx.Done():
