@@ -254,7 +254,7 @@ func (n *Node) isBannedLeader(id mail.MemberID) bool {
 // relayRPCs passes RPCs from the network (n.cfg.Transport) to the channel that
 // Raft reads (n.transport.requests) until Raft stops. It rejects pre-votes for
 // a leader that we've banned for stalling, which could otherwise be reelected
-// if the first election fails.
+// if the first election fails. Other vote requests go through allowPromoted.
 func (n *Node) relayRPCs() {
 	for {
 		var rpc raft.RPC
