@@ -152,6 +152,7 @@ func (s *relaySite) installRelay() {
 		h.run(s.Block("systemctl enable"), nil)
 	}
 	s.awaitOutput("mailraft status", "3 of 3 voters up")
+	s.awaitOutput("mailraft directory next-hop list", "credential=provider") // the leader polls the settings files
 
 	for _, h := range s.hosts {
 		to := fmt.Sprintf("you%d@example.com", h.i)
